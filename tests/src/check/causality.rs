@@ -20,65 +20,62 @@ pub struct Causality {
     superseded: BTreeMap<u64, Values>,
 }
 
+/// Adds values; says whether any was new.
+fn grows(known: &mut Values, more: &Values) -> bool {
+    let before = known.len();
+    match before {
+        0 => known.clone_from(more),
+        _ => known.extend(more),
+    }
+    known.len() > before
+}
+
 impl Causality {
-    /// Follows the tokens in the order of the starts: a token is returned before it is sent.
+    /// Follows the tokens of each key in the order of time: a token is returned before it is sent.
     pub fn of(history: &History) -> Self {
         let mut graph = Self::default();
         let mut events: Vec<(u64, bool, &Operation)> = Vec::new();
         for operation in &history.operations {
-            events.push((operation.start_ms, true, operation));
-            events.push((operation.end_ms, false, operation));
+            events.push((operation.start_ms, false, operation));
+            events.push((operation.end_ms, true, operation));
         }
-        // At equal times ends come first: a token returned at t may be sent at t.
-        events.sort_by_key(|(at, start, operation)| (*at, *start, operation.id));
-        for (_, start, operation) in events {
-            // An operation of no duration ends before it starts in the order above.
-            if start || !graph.end(operation) {
-                graph.start(operation);
-                if !start {
-                    graph.end(operation);
-                }
-            }
+        events.sort_by_key(|(at, ends, operation)| (*at, &operation.key, operation.id, *ends));
+        for moment in events.chunk_by(|a, b| a.0 == b.0 && a.2.key == b.2.key) {
+            // The clock does not tell their order: within one millisecond a token may be returned, a put sent with it, and
+            // that put shown by a read that began earlier. So they are followed until nothing more comes of them.
+            while graph.follow(moment) && moment.len() > 1 {}
         }
         graph
     }
 
-    fn start(&mut self, operation: &Operation) {
-        if operation.op == Kind::Get || self.superseded.contains_key(&operation.id) {
-            return;
+    /// Whether anything new was learned from these starts and ends.
+    fn follow(&mut self, events: &[(u64, bool, &Operation)]) -> bool {
+        let mut learned = false;
+        for (_, ends, operation) in events {
+            learned |= if *ends { self.end(operation) } else { self.start(operation) };
         }
-        let covered = operation
-            .token_sent
-            .as_ref()
-            .and_then(|t| self.tokens.get(&(operation.key.clone(), t.clone())))
-            .cloned()
-            .unwrap_or_default();
-        self.superseded.insert(operation.id, covered);
+        learned
     }
 
-    /// False when the start of the operation was not seen yet.
+    fn start(&mut self, operation: &Operation) -> bool {
+        let sent = operation.token_sent.as_ref().filter(|_| operation.op != Kind::Get);
+        let covered = sent.and_then(|t| self.tokens.get(&(operation.key.clone(), t.clone())));
+        covered.is_some_and(|all| grows(self.superseded.entry(operation.id).or_default(), all))
+    }
+
     fn end(&mut self, operation: &Operation) -> bool {
-        let mut covered = Values::new();
-        match operation.op {
-            Kind::Get => {
-                for value in &operation.values {
-                    covered.insert(*value);
-                    covered.extend(self.superseded.get(value).into_iter().flatten());
-                }
-            }
-            Kind::Put | Kind::Delete | Kind::Expire => {
-                let Some(superseded) = self.superseded.get(&operation.id) else { return false };
-                covered.extend(superseded);
-                if operation.op == Kind::Put {
-                    covered.insert(operation.id);
-                }
-            }
+        let Some(token) = &operation.token_returned else { return false };
+        let known = self.tokens.entry((operation.key.clone(), token.clone())).or_default();
+        let writes = match operation.op {
+            Kind::Get => &operation.values[..],
+            Kind::Put | Kind::Delete | Kind::Expire => &[operation.id],
+        };
+        let mut learned = false;
+        for write in writes {
+            learned |= self.superseded.get(write).is_some_and(|older| grows(known, older));
+            learned |= matches!(operation.op, Kind::Get | Kind::Put) && known.insert(*write);
         }
-        if let Some(token) = &operation.token_returned {
-            let known = self.tokens.entry((operation.key.clone(), token.clone())).or_default();
-            known.extend(covered);
-        }
-        true
+        learned
     }
 
     /// What a put or delete superseded, if it was applied.

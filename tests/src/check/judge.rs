@@ -4,8 +4,11 @@
 use super::bounds::{self, Measured};
 use super::history::History;
 use super::replicas::{self, Held};
-use super::rules::{Demand, Report, check};
+use super::rules::{Demand, Report, Violation, check};
 use super::{calm, gone, last_write, regular};
+
+/// Operations on one key of which a report tells.
+const TRAIL_MAX: usize = 30;
 
 /// What a run knows.
 #[derive(Clone, Copy, Debug)]
@@ -80,5 +83,19 @@ pub fn judge(evidence: &Evidence<'_>) -> Report {
         found.extend(replicas::doubled(&all));
     }
     found.extend(replicas::converged(evidence.last));
+    report.trail = trail(history, &report.violations);
     report
+}
+
+/// A run with real nodes cannot be played again: its report is all that is left to find the cause by.
+fn trail(history: &History, violations: &[Violation]) -> Vec<String> {
+    let missed = violations.iter().find_map(|violation| match violation {
+        Violation::Lost { id, .. } | Violation::Stale { id, .. } => {
+            history.operations.iter().find(|put| put.id == *id)
+        }
+        _ => None,
+    });
+    let Some(put) = missed else { return Vec::new() };
+    let since = history.operations.iter().filter(|o| o.key == put.key && o.end_ms >= put.start_ms);
+    since.take(TRAIL_MAX).filter_map(|operation| serde_json::to_string(operation).ok()).collect()
 }

@@ -153,6 +153,24 @@ mod tests {
     }
 
     #[test]
+    fn a_read_may_show_a_put_in_the_millisecond_in_which_that_began() {
+        let story = |second_sends| {
+            let mut story = history(&[
+                (Put, None, "a", &[], Ok),
+                (Get, None, "b", &[3], Ok),
+                (Put, second_sends, "c", &[], Ok),
+                (Put, Some("b"), "d", &[], Ok),
+                (Get, None, "e", &[4], Ok),
+            ]);
+            story.operations[1].end_ms = story.operations[2].start_ms;
+            violations(&story)
+        };
+        assert_eq!(story(Some("a")), vec![]);
+        let stale = |read| Violation::Stale { key: "k".into(), read, id: 1 };
+        assert_eq!(story(None), vec![stale(2), stale(5)], "nobody had seen the first value");
+    }
+
+    #[test]
     fn what_one_read_showed_the_next_one_shows() {
         let steps = [
             (Put, None, "a", &[][..], Unknown),

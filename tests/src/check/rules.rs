@@ -241,6 +241,8 @@ pub struct Report {
     pub conflicts: usize,
     /// The last operations that did not succeed, each in one line.
     pub failed: Vec<String>,
+    /// What was done with the key of the first value that is missed, from the put of that value on.
+    pub trail: Vec<String>,
 }
 
 impl Report {
@@ -249,11 +251,12 @@ impl Report {
         let shown: Vec<String> = self.violations.iter().take(10).map(ToString::to_string).collect();
         assert!(
             self.violations.is_empty(),
-            "{} violations, outcomes ok/fail/unknown {:?}:\n  {}\nnot ok:\n  {}",
+            "{} violations, outcomes ok/fail/unknown {:?}:\n  {}\nnot ok:\n  {}\n{}",
             self.violations.len(),
             self.outcomes,
             shown.join("\n  "),
-            self.failed.join("\n  ")
+            self.failed.join("\n  "),
+ self.trail.join("\n")
         );
     }
 }
