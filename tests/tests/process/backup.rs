@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hyper::Method;
 use kvasir_tests::check::{Outcome, regular};
@@ -37,11 +37,13 @@ fn alone(arguments: &[&str]) -> Output {
     Command::new(binary()).args(arguments).output().expect("kvasir runs")
 }
 
-/// Starts a command and kills it after a while, unless it was done by then.
-async fn killed(cluster: &Cluster, arguments: &[&str], after: Duration) -> bool {
+/// Starts a command and kills it when its time has come, unless it was done by then.
+async fn killed(cluster: &Cluster, arguments: &[&str], is_time: impl Fn() -> bool) -> bool {
     let mut child = kvasir(cluster, arguments);
     let mut child = child.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("kvasir runs");
-    tokio::time::sleep(after).await;
+    while !is_time() && child.try_wait().expect("a child").is_none() {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
     let was_done = child.try_wait().expect("a child").is_some();
     child.kill().ok();
     child.wait().expect("a child");
@@ -104,13 +106,23 @@ async fn held(cluster: &Cluster) -> (BTreeSet<String>, Value) {
     (keys, settings["buckets"].clone())
 }
 
-/// The largest data file.
+/// The largest data file of the newest backup. A run that was killed leaves files that belong to none.
 fn data(place: &Path) -> PathBuf {
-    let folders = std::fs::read_dir(place.join("data")).expect("data");
-    let files = folders
-        .flat_map(|folder| std::fs::read_dir(folder.expect("a folder").path()).expect("files"));
-    let files = files.map(|file| file.expect("a file"));
-    files.max_by_key(|file| file.metadata().expect("a file").len()).expect("a file").path()
+    let manifests = std::fs::read_dir(place.join("backups")).expect("backups");
+    let newest = manifests.map(|file| file.expect("a file").path()).max().expect("a backup");
+    let manifest = std::fs::read_to_string(newest).expect("a manifest");
+    let named = |file: &PathBuf| {
+        manifest.contains(&*file.strip_prefix(place).expect("it lies there").to_string_lossy())
+    };
+    let files = data_files(place).into_iter().filter(named);
+    files.max_by_key(|file| file.metadata().expect("a file").len()).expect("a file")
+}
+
+fn data_files(place: &Path) -> Vec<PathBuf> {
+    let within = |folder: PathBuf| {
+        std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
+    };
+    within(place.join("data")).flat_map(within).collect()
 }
 
 #[test]
@@ -186,9 +198,9 @@ fn a_backup_of_three_nodes_comes_back_into_five() {
         fill(&first, folder.path()).await;
         let before = held(&first).await;
         assert_eq!(before.0.len(), KEYS - 1 + 6);
-        let create = ["backup", "create", at, "--parts", "16", "--parallel", "2"];
-        let stopped = killed(&first, &create, Duration::from_millis(100)).await;
-        assert!(stopped, "all keys are read in 100 ms");
+        let create = ["backup", "create", at, "--parts", "64", "--parallel", "2"];
+        let stopped = killed(&first, &create, || data_files(&place).len() >= 4).await;
+        assert!(stopped, "it was done as soon as its first files were there");
         assert!(!place.join("backups").exists(), "there is no backup before it is whole");
         first.kill(2);
         println!("{}", done(&first, &create).trim());
@@ -217,7 +229,8 @@ fn a_backup_of_three_nodes_comes_back_into_five() {
         std::fs::write(&file, whole).expect("a file");
         assert!(alone(&["backup", "verify", at]).status.success());
 
-        let stopped = killed(&second, &restore, Duration::from_millis(300)).await;
+        let soon = Instant::now() + Duration::from_millis(300);
+let stopped = killed(&second, &restore, || Instant::now() >= soon).await;
         println!(
             "{} (it was {}killed before)",
             done(&second, &restore).trim(),
