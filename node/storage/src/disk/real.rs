@@ -15,8 +15,9 @@ use std::sync::Arc;
 const FILE: u32 = 0o600;
 const DIRECTORY: u32 = 0o700;
 
-/// What is filled in ahead, a piece at a time.
-static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
+/// What is filled in ahead, a page at a time. Linux caches a larger write as one unit, and charges the process with all
+/// of that unit for each record that is later synced in it.
+static ZEROS: [u8; 4 << 10] = [0; 4 << 10];
 
 /// Files of the machine. Has no state of its own.
 #[derive(Debug, Clone, Copy, Default)]
@@ -167,7 +168,7 @@ impl AppendFile for RealAppender {
     fn fill(&mut self, bytes: u64) -> io::Result<()> {
         let (mut at, to) = (self.length, self.end + bytes);
         while at < to {
-            let part = ZEROS.len().min((to - at) as usize);
+            let part = (ZEROS.len() - at as usize % ZEROS.len()).min((to - at) as usize);
             self.file.write_all_at(&ZEROS[..part], at)?;
             at += part as u64;
         }

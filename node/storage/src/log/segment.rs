@@ -86,7 +86,9 @@ impl Segment {
         self.length += batch.bytes.len() as u64;
         self.last = batch.last;
         let ahead = AHEAD_BYTES.min(self.bytes_max.saturating_sub(self.length));
-        if sync_follows && self.length > self.filled && ahead > 0 {
+        // Zeros that the next few batches use up would double what is written, and spare hardly a sync its wait.
+        let is_small = batch.bytes.len() as u64 <= AHEAD_BYTES / 4;
+        if sync_follows && is_small && self.length > self.filled && ahead > 0 {
             match self.file.fill(ahead).map_err(failed("write zeros ahead")) {
                 Err(failure) if failure.is_full() => self.filled = u64::MAX,
                 filled => {
