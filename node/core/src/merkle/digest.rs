@@ -13,8 +13,8 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_128_with_secret};
 
 /// Bytes of an XXH3 secret.
 const SECRET_BYTES: usize = 192;
-/// What is hashed in one piece: up to here XXH3 keeps no state.
-const SMALL_BYTES: usize = 240;
+/// What is hashed in one piece.
+const SMALL_BYTES: usize = 512;
 
 /// The digest of one key and the set stored under it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -107,9 +107,9 @@ mod tests {
     /// What lies on disks was hashed in pieces.
     #[test]
     fn one_piece_or_several_make_the_same_digest() {
-        let (key, bytes) = (TreeKey::new(b"one"), [7; 600]);
+        let (key, bytes) = (TreeKey::new(b"one"), Vec::from_iter((0..=250).cycle().take(600)));
         for place in [1, 30, 235, 236, 300] {
-            for set in (0..8).chain(190..260).chain([600]) {
+            for set in 0..=600 {
                 let (place, set) = (&bytes[..place], &bytes[..set]);
                 let length = (place.len() as u32).to_le_bytes();
                 let pieces = key.digest_in_pieces([&length, place, set]);

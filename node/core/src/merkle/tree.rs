@@ -164,6 +164,7 @@ impl Tree {
 
     /// Reaches for the leaf of a hash that is about to change, so that it is near when it does: what a
     /// change has to compute first takes as long as memory takes to bring it.
+    #[inline]
     pub fn prepare(&self, hash: u64) {
         let (chunk, leaf) = self.leaf_of(hash);
         if let Some(chunk) = self.chunks[chunk].get() {

@@ -4,7 +4,10 @@
 //! length byte keeps ("ab", "c") and ("a", "bc") apart. The algorithm is frozen: a different answer
 //! for the same bytes would lose every stored key.
 
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
+
+/// So many bytes are hashed in one piece: a stream begins with a state of 576 bytes.
+const SMALL_BYTES: usize = 128;
 
 /// Point of the ring for a key: the partition is its top bits, tables are sorted by it.
 ///
@@ -12,6 +15,12 @@ use xxhash_rust::xxh3::Xxh3;
 /// the limit first (every request path does).
 pub fn key_hash(seed: u64, bucket: &[u8], key: &[u8]) -> u64 {
     assert!(bucket.len() <= 255, "bucket names have at most 255 bytes");
+    let mut whole = [bucket.len() as u8; SMALL_BYTES];
+    if let Some(whole) = whole.get_mut(..1 + bucket.len() + key.len()) {
+        whole[1..=bucket.len()].copy_from_slice(bucket);
+        whole[1 + bucket.len()..].copy_from_slice(key);
+        return xxh3_64_with_seed(whole, seed);
+    }
     let mut state = Xxh3::with_seed(seed);
     state.update(&[bucket.len() as u8]);
     state.update(bucket);
@@ -25,6 +34,16 @@ mod tests {
     use proptest::prelude::*;
 
     /// Frozen answers: these may never change, or stored keys move.
+    #[test]
+    fn keys_of_every_length_hash_as_their_stream_does() {
+        let key: Vec<u8> = (0..=255).collect();
+        for (seed, length) in [0, 7].into_iter().flat_map(|seed| (0..256).map(move |n| (seed, n))) {
+            let mut stream = Xxh3::with_seed(seed);
+            stream.update(&[b"\x04cart", &key[..length]].concat());
+            assert_eq!(key_hash(seed, b"cart", &key[..length]), stream.digest(), "{length}");
+        }
+    }
+
     #[test]
     fn the_hash_is_frozen() {
         let answers = [

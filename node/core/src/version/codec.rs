@@ -101,10 +101,15 @@ impl fmt::Debug for Digest {
 impl SiblingSet {
     /// The canonical bytes.
     pub fn encode(&self) -> Vec<u8> {
-        let values: usize = self.siblings().values().map(Sibling::weight).sum();
-        let mut out = Vec::with_capacity(64 + values);
+        let mut out = Vec::with_capacity(self.weight());
         self.encode_into(&mut out);
         out
+    }
+
+    /// Roughly the bytes it takes when encoded, with the head of a record.
+    pub(super) fn weight(&self) -> usize {
+        let values: usize = self.siblings().values().map(Sibling::weight).sum();
+        16 * (1 + self.context().vector().len()) + values
     }
 
     /// Appends the canonical bytes.
@@ -181,7 +186,7 @@ impl Sibling {
     /// Roughly the bytes it takes when encoded.
     fn weight(&self) -> usize {
         let type_bytes = self.payload.content_type().map_or(0, str::len);
-        self.payload.value().map_or(32, |bytes| 48 + bytes.len() + type_bytes)
+        self.payload.value().map_or(32, |bytes| 32 + bytes.len() + type_bytes)
     }
 }
 
@@ -248,6 +253,11 @@ pub(super) fn put_sibling(out: &mut Vec<u8>, sibling: &Sibling) {
         put_number(out, text.len() as u64);
         out.extend_from_slice(text);
     }
+}
+
+/// A list for so many items. They are only claimed so far: beyond a few it grows with what is there.
+pub(super) fn room_for<T>(count: usize) -> Vec<T> {
+    Vec::with_capacity(count.min(1_024))
 }
 
 /// Reads canonical forms from the front of a slice.
@@ -363,31 +373,31 @@ impl<'a> Reader<'a> {
     fn set(&mut self, version: u8) -> Result<SiblingSet, CodecError> {
         let context = self.context()?;
         let count = self.count("siblings", SIBLING_MIN_BYTES)?;
-        let mut siblings = BTreeMap::new();
+        let mut siblings = room_for(count);
         for _ in 0..count {
             let dot = self.dot()?;
-            if siblings.last_key_value().is_some_and(|(last, _)| *last >= dot) {
+            if siblings.last().is_some_and(|(last, _)| *last >= dot) {
                 return Err(CodecError::NotCanonical("siblings are not in order"));
             }
-            siblings.insert(dot, self.sibling(version)?);
+            siblings.push((dot, self.sibling(version)?));
         }
         let uncovered = CodecError::NotCanonical("a sibling's dot is not in the context");
-        SiblingSet::from_parts(context, siblings).ok_or(uncovered)
+        SiblingSet::from_parts(context, siblings.into()).ok_or(uncovered)
     }
 
     pub(super) fn context(&mut self) -> Result<Context, CodecError> {
         let count = self.count("the vector", ROW_MIN_BYTES)?;
-        let mut vector = BTreeMap::new();
+        let mut vector = room_for(count);
         for _ in 0..count {
             let Dot { actor, count } = self.dot()?;
-            if vector.last_key_value().is_some_and(|(last, _)| *last >= actor) {
+            if vector.last().is_some_and(|(last, _)| *last >= actor) {
                 return Err(CodecError::NotCanonical("the vector is not in order"));
             }
-            vector.insert(actor, count);
+            vector.push((actor, count));
         }
         let cloud = self.dots("the cloud")?;
         let unfolded = CodecError::NotCanonical("the cloud holds what belongs to the vector");
-        Context::from_canonical(vector, cloud).ok_or(unfolded)
+        Context::from_canonical(vector.into(), cloud).ok_or(unfolded)
     }
 
     pub(super) fn sibling(&mut self, version: u8) -> Result<Sibling, CodecError> {

@@ -11,11 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::dot::{Actor, Dot};
+use super::sorted::SortedMap;
 
 /// A set of dots in canonical form.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Context {
-    vector: BTreeMap<Actor, u64>,
+    vector: SortedMap<Actor, u64>,
     /// The first dot of each run, and the count of its last.
     cloud: BTreeMap<Dot, u64>,
 }
@@ -23,7 +24,7 @@ pub struct Context {
 impl Context {
     /// The context that covers nothing.
     pub const fn new() -> Self {
-        Self { vector: BTreeMap::new(), cloud: BTreeMap::new() }
+        Self { vector: SortedMap::new(), cloud: BTreeMap::new() }
     }
 
     /// Whether no dot is covered.
@@ -87,12 +88,18 @@ impl Context {
 
     /// Adds every dot of `other`.
     pub fn join(&mut self, other: &Context) {
-        for (&actor, &count) in &other.vector {
-            if count > self.contiguous(&actor) {
-                self.vector.insert(actor, count);
-                self.absorb(actor);
+        if self.is_empty() {
+            return self.clone_from(other);
+        }
+        let mut new = Vec::new();
+        for (actor, count) in other.vector() {
+            match self.vector.get_mut(&actor) {
+                Some(known) => *known = count.max(*known),
+                None => new.push((actor, count)),
             }
         }
+        self.vector.extend(new);
+        other.vector.keys().for_each(|actor| self.absorb(*actor));
         for (&first, &last) in &other.cloud {
             self.insert_run(first, last);
         }
@@ -139,7 +146,7 @@ impl Context {
     pub(crate) fn rows_of_tag(&self, tag: u64) -> impl Iterator<Item = (Actor, u64)> + '_ {
         let first = Actor { tag, serial: 0 };
         let last = Actor { tag, serial: u64::MAX };
-        let vector = self.vector.range(first..=last).map(|(&actor, &count)| (actor, count));
+        let vector = self.vector.range(first..=last).iter().copied();
         let cloud = self.cloud.range(first.dot(0)..=last.dot(u64::MAX));
         vector.chain(cloud.map(|(dot, &last)| (dot.actor, last)))
     }
@@ -176,13 +183,13 @@ impl Context {
 
     /// Forgets every dot of an actor.
     pub(super) fn forget(&mut self, actor: &Actor) {
-        self.vector.remove(actor);
+        self.vector.retain(|known| known != actor);
         self.cloud.retain(|dot, _| dot.actor != *actor);
     }
 
     /// The context with these parts, or `None` if they are not in canonical form.
     pub(super) fn from_canonical(
-        vector: BTreeMap<Actor, u64>,
+        vector: SortedMap<Actor, u64>,
         cloud: BTreeMap<Dot, u64>,
     ) -> Option<Self> {
         let context = Self { vector, cloud };
@@ -215,6 +222,9 @@ impl Context {
 
     /// Moves into the vector what is next in line for it.
     fn absorb(&mut self, actor: Actor) {
+        if self.cloud.is_empty() {
+            return;
+        }
         let mut count = self.contiguous(&actor);
         while let Some((next, end)) = self.next_run(actor.dot(0), count) {
             self.cloud.remove(&next);

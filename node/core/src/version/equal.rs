@@ -31,7 +31,7 @@ impl SiblingSet {
             return equals;
         }
         for (&dot, sibling) in self.siblings() {
-            if sibling.payload == written.payload && !seen.covers(&dot) {
+            if !seen.covers(&dot) && sibling.payload == written.payload {
                 equals.dots.push(dot);
                 equals.expires_ms =
                     equals.expires_ms.zip(sibling.expires_ms).map(|(a, b)| a.max(b));

@@ -36,7 +36,7 @@ impl SiblingSet {
         let (Some(first), Some(last)) = (row.first(), row.last()) else { return false };
         last.count > 0
             && self.context().row(first.actor).eq(row.iter().copied())
-            && self.siblings().range(all_of(first.actor)).next().is_none()
+            && self.siblings().range(all_of(first.actor)).is_empty()
             && !self.counts().has(first.actor.dot(0), first.actor.dot(u64::MAX))
     }
 }

@@ -20,7 +20,6 @@
 //! let the dot and the delta out only after that, and must treat a record that could not be read as
 //! an error, never as absent. A mint whose record was not logged leaves no trace.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::context::Context;
@@ -31,6 +30,7 @@ use super::lanes::increments;
 use super::record::Record;
 use super::set::SiblingSet;
 use super::sibling::Sibling;
+use super::sorted::SortedMap;
 
 /// A context claims dots of this very start that it never made: it is forged or corrupt. Nothing
 /// was changed; a retry with the same context fails again.
@@ -126,7 +126,7 @@ impl Minter {
         named.iter().for_each(|dot| covered.insert(*dot));
         let mut siblings = siblings.into_iter().peekable();
         if siblings.peek().is_none() && counts.is_empty() {
-            let delta = SiblingSet::from_parts(covered, BTreeMap::new()).expect("nothing is held");
+            let delta = SiblingSet::from_parts(covered, SortedMap::new()).expect("nothing is held");
             set.merge_in(&delta);
             let dot = Actor { tag: self.tag, serial: 0 }.dot(0);
             let record = Record { set, counting: noted };
@@ -135,7 +135,7 @@ impl Minter {
         // A serial taken here is above every serial in `seen`: those were taken before the check.
         let actor = counting.unwrap_or_else(|| self.take_serial());
         let dot = actor.dot(set.context().highest(&actor) + 1);
-        let siblings: BTreeMap<Dot, Sibling> =
+        let siblings: SortedMap<Dot, Sibling> =
             (dot.count..).map(|count| actor.dot(count)).zip(siblings).collect();
         let dot = if siblings.is_empty() { actor.dot(0) } else { dot };
         let counts = increments(&set, actor, &covered, counts);

@@ -38,7 +38,8 @@ impl Record {
 
     /// The canonical bytes.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = vec![RECORD_VERSION, 0];
+        let mut out = Vec::with_capacity(self.set.weight());
+        out.extend([RECORD_VERSION, 0]);
         if let Some(actor) = &self.counting {
             out[1] = FLAG_COUNTING;
             put_actor(&mut out, actor);

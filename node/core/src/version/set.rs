@@ -10,37 +10,35 @@
 //! Invariant: the context covers the dot of every sibling and of every increment. It holds by construction; the decoder
 //! refuses bytes that break it.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
-
 use super::context::Context;
 use super::counts::{Counts, Run};
 use super::dot::{Actor, Dot};
 use super::sibling::Sibling;
+use super::sorted::SortedMap;
 
 /// A causal context and the siblings among its dots that nothing superseded.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct SiblingSet {
     context: Context,
-    siblings: BTreeMap<Dot, Sibling>,
+    siblings: SortedMap<Dot, Sibling>,
     counts: Counts,
 }
 
 impl SiblingSet {
     /// The set of a key that was never written.
     pub const fn new() -> Self {
-        Self { context: Context::new(), siblings: BTreeMap::new(), counts: Counts::new() }
+        Self { context: Context::new(), siblings: SortedMap::new(), counts: Counts::new() }
     }
 
     /// What one write adds: the context its client had seen plus the new dot, and one sibling. This
     /// is what travels to the replicas; each merges it.
     pub fn delta(mut seen: Context, dot: Dot, sibling: Sibling) -> Self {
         seen.insert(dot);
-        Self { context: seen, siblings: BTreeMap::from([(dot, sibling)]), counts: Counts::new() }
+        Self { context: seen, siblings: vec![(dot, sibling)].into(), counts: Counts::new() }
     }
 
     /// The set with these parts, or `None` if a sibling's dot is not covered by the context.
-    pub fn from_parts(context: Context, siblings: BTreeMap<Dot, Sibling>) -> Option<Self> {
+    pub fn from_parts(context: Context, siblings: SortedMap<Dot, Sibling>) -> Option<Self> {
         let sound = siblings.keys().all(|dot| dot.count > 0 && context.covers(dot));
         sound.then_some(Self { context, siblings, counts: Counts::new() })
     }
@@ -60,7 +58,7 @@ impl SiblingSet {
     }
 
     /// The siblings by dot: tombstones and expired ones included.
-    pub fn siblings(&self) -> &BTreeMap<Dot, Sibling> {
+    pub fn siblings(&self) -> &SortedMap<Dot, Sibling> {
         &self.siblings
     }
 
@@ -107,28 +105,22 @@ impl SiblingSet {
     /// Merges `other` into this set; says whether anything changed.
     pub fn merge_in(&mut self, other: &SiblingSet) -> bool {
         let mut changed = self.merge_counts(other);
-        self.siblings.retain(|dot, _| {
+        self.siblings.retain(|dot| {
             let keep = !other.context.covers(dot) || other.siblings.contains_key(dot);
             changed |= !keep;
             keep
         });
-        for (&dot, sibling) in &other.siblings {
-            match self.siblings.entry(dot) {
-                Entry::Vacant(place) if !self.context.covers(&dot) => {
-                    place.insert(sibling.clone());
-                    changed = true;
-                }
-                Entry::Vacant(_) => {}
-                // One dot names one write, so both sides hold the same sibling. Should corruption
-                // make them differ, the greater one is kept everywhere and replicas still agree.
-                Entry::Occupied(mut mine) if mine.get() < sibling => {
-                    mine.insert(sibling.clone());
-                    changed = true;
-                }
-                Entry::Occupied(_) => {}
+        for (dot, sibling) in &other.siblings {
+            // One dot names one write, so both sides hold the same sibling. Should corruption
+            // make them differ, the greater one is kept everywhere and replicas still agree.
+            if let Some(mine) = self.siblings.get_mut(dot).filter(|mine| **mine < *sibling) {
+                mine.clone_from(sibling);
+                changed = true;
             }
         }
         if !self.context.includes(&other.context) {
+            let new = other.siblings.iter().filter(|(dot, _)| !self.context.covers(dot));
+            self.siblings.extend(new.map(|(dot, sibling)| (*dot, sibling.clone())));
             self.context.join(&other.context);
             changed = true;
         }

@@ -14,7 +14,7 @@
 
 use std::collections::BTreeMap;
 
-use super::codec::{CodecError, Reader, put_number, put_sibling};
+use super::codec::{CodecError, Reader, put_number, put_sibling, room_for};
 use super::context::Context;
 use super::counts::{Counter, Counts, Run};
 use super::dot::{Actor, Dot};
@@ -97,13 +97,14 @@ pub(super) fn read_set(reader: &mut Reader<'_>) -> Result<SiblingSet, CodecError
         let unknown = CodecError::NotCanonical("an actor is named that is not in the table");
         Ok(Dot { actor: *actor.ok_or(unknown)?, count: reader.number("a count")? })
     };
-    let mut siblings = BTreeMap::new();
-    for _ in 0..reader.count("siblings", SIBLING_MIN_BYTES)? {
+    let count = reader.count("siblings", SIBLING_MIN_BYTES)?;
+    let mut siblings = room_for(count);
+    for _ in 0..count {
         let dot = dot(reader)?;
-        if siblings.last_key_value().is_some_and(|(last, _)| *last >= dot) {
+        if siblings.last().is_some_and(|(last, _)| *last >= dot) {
             return Err(CodecError::NotCanonical("siblings are not in order"));
         }
-        siblings.insert(dot, reader.sibling(TABLE_VERSION)?);
+        siblings.push((dot, reader.sibling(TABLE_VERSION)?));
     }
     let (mut counts, mut before) = (Counts::new(), None::<Dot>);
     let number = reader.count("increments", RUN_MIN_BYTES)?;
@@ -121,13 +122,14 @@ pub(super) fn read_set(reader: &mut Reader<'_>) -> Result<SiblingSet, CodecError
         return Err(CodecError::NotCanonical("a run of increments is written in pieces"));
     }
     let uncovered = CodecError::NotCanonical("a dot is held that is not in the context");
-    let set = SiblingSet::from_parts(context, siblings).and_then(|set| set.with_counts(counts));
+    let set =
+        SiblingSet::from_parts(context, siblings.into()).and_then(|set| set.with_counts(counts));
     set.ok_or(uncovered)
 }
 
 /// Reads a context, and gives its actors in their places.
 pub(super) fn rows(reader: &mut Reader<'_>) -> Result<(Context, Vec<Actor>), CodecError> {
-    let (mut vector, mut cloud, mut actors) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+    let (mut vector, mut cloud, mut actors) = (Vec::new(), BTreeMap::new(), Vec::new());
     for _ in 0..reader.count("the table of actors", ROW_MIN_BYTES)? {
         let tag = reader.fixed("an actor")?;
         let lane = u16::try_from(reader.number("a lane")?).ok();
@@ -143,7 +145,7 @@ pub(super) fn rows(reader: &mut Reader<'_>) -> Result<(Context, Vec<Actor>), Cod
             return Err(CodecError::NotCanonical("an actor has no dot"));
         }
         if end > 0 {
-            vector.insert(actor, end);
+            vector.push((actor, end));
         }
         for _ in 0..runs {
             let (gap, more) = (reader.number("a hole")?, reader.number("the length of a run")?);
@@ -156,7 +158,7 @@ pub(super) fn rows(reader: &mut Reader<'_>) -> Result<(Context, Vec<Actor>), Cod
         actors.push(actor);
     }
     let unfolded = CodecError::NotCanonical("there is no hole between two runs");
-    Ok((Context::from_canonical(vector, cloud).ok_or(unfolded)?, actors))
+    Ok((Context::from_canonical(vector.into(), cloud).ok_or(unfolded)?, actors))
 }
 
 fn counter(reader: &mut Reader<'_>) -> Result<Counter, CodecError> {

@@ -116,6 +116,9 @@ impl Vtag {
 impl Etag {
     /// The id of a view that shows exactly the siblings with these dots, given in order.
     pub fn of(dots: &[Dot]) -> Self {
+        if let [one] = dots {
+            return Self(xxh3_64(&bytes_of(one)));
+        }
         let mut hash = Xxh3::new();
         for dot in dots {
             hash.update(&bytes_of(dot));

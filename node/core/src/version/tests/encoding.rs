@@ -117,7 +117,7 @@ fn the_layout_of_version_1_stays_as_it_is() {
     };
     let mut context = Context::from_iter([dot.actor.dot(1), dot, lonely]);
     context.insert(lonely);
-    let set = SiblingSet::from_parts(context, BTreeMap::from([(dot, sibling)])).unwrap();
+    let set = SiblingSet::from_parts(context, vec![(dot, sibling)].into()).unwrap();
     let record = Record { set, counting: Some(dot.actor) };
     let expected = [
         &[1, 1, 1, 2, 3, 4, 5, 6, 7, 8, 0xac, 2][..], // record 1, counting on tag.300
@@ -142,7 +142,7 @@ fn the_layout_of_version_3_stays_as_it_is() {
     let mut counts = Counts::new();
     let of = Counter { field: Some("g".into()), down: true };
     counts.add(counts::Run { first: own.on_lane(1).dot(9), last: 1_000, of: &of });
-    let set = SiblingSet::from_parts(context, BTreeMap::from([(dot, sibling)])).unwrap();
+    let set = SiblingSet::from_parts(context, vec![(dot, sibling)].into()).unwrap();
     let set = set.with_counts(counts).unwrap();
     let expected = [
         &[3, 2][..],                                             // set 3, two rows

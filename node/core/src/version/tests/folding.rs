@@ -63,7 +63,7 @@ fn rows_without_siblings_are_spent_as_exactly_the_dots_that_they_have() {
     // Too many holes to be written down.
     (1..12).for_each(|count| context.insert(actor(4).dot(2 * count)));
     let held = BTreeMap::from([(dots[2], sibling_of(dots[2]))]);
-    let set = SiblingSet::from_parts(context, held).unwrap();
+    let set = SiblingSet::from_parts(context, held.into_iter().collect()).unwrap();
     let (torn, headless) =
         ([actor(2).dot(1), actor(2).dot(3)], [actor(3).dot(0), actor(3).dot(2), actor(3).dot(5)]);
     let rows: Vec<Vec<Dot>> = set.spent_rows().collect();

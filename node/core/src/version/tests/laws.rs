@@ -57,8 +57,8 @@ fn writing_in_place_is_merging_the_delta_if_the_context_joins() {
     for set in every_small_set() {
         for seen in (0..16).map(context_of) {
             let merged = set.merge(&SiblingSet::delta(seen.clone(), new, sibling_of(new)));
-            let mut siblings: BTreeMap<Dot, Sibling> = set.siblings().clone();
-            siblings.retain(|dot, _| !seen.covers(dot));
+            let mut siblings = set.siblings().clone();
+            siblings.retain(|dot| !seen.covers(dot));
             siblings.insert(new, sibling_of(new));
             let mut context = set.context().clone();
             context.insert(new);
@@ -135,5 +135,5 @@ fn a_set_never_holds_a_sibling_outside_its_context() {
     let dot = actor(0).dot(2);
     let siblings = BTreeMap::from([(dot, sibling_of(dot))]);
     let context = Context::from_iter([actor(0).dot(1)]);
-    assert_eq!(SiblingSet::from_parts(context, siblings), None);
+    assert_eq!(SiblingSet::from_parts(context, siblings.into_iter().collect()), None);
 }

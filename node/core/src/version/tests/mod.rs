@@ -59,7 +59,8 @@ fn any_set() -> impl Strategy<Value = SiblingSet> {
         let held = dots.into_iter().filter(|(_, held)| *held);
         let siblings: BTreeMap<Dot, Sibling> =
             held.map(|(dot, _)| (dot, sibling_of(dot))).collect();
-        SiblingSet::from_parts(context, siblings).expect("every dot was put into the context")
+        SiblingSet::from_parts(context, siblings.into_iter().collect())
+            .expect("every dot was put into the context")
     })
 }
 
@@ -98,7 +99,8 @@ fn any_parts() -> impl Strategy<Value = SiblingSet> {
                 Err(of) => counts.add(counts::Run { first: dot, last: dot.count, of: &of }),
             }
         }
-        let set = SiblingSet::from_parts(context, siblings).and_then(|set| set.with_counts(counts));
+        let set = SiblingSet::from_parts(context, siblings.into_iter().collect())
+            .and_then(|set| set.with_counts(counts));
         set.expect("every dot was put into the context")
     })
 }

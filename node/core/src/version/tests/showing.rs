@@ -8,7 +8,8 @@ const LATER: u64 = 10_000;
 
 fn set_of(siblings: impl IntoIterator<Item = (Dot, Sibling)>) -> SiblingSet {
     let siblings: BTreeMap<Dot, Sibling> = siblings.into_iter().collect();
-    SiblingSet::from_parts(siblings.keys().copied().collect(), siblings).unwrap()
+    SiblingSet::from_parts(siblings.keys().copied().collect(), siblings.into_iter().collect())
+        .unwrap()
 }
 
 fn typed(stamp: u64, bytes: &'static str, content_type: &str) -> Sibling {

@@ -1,0 +1,167 @@
+//! A map whose entries stand side by side in the order of their keys.
+//!
+//! Sets are read from bytes in that order, changed once and written again, and most have one sibling: a tree would take
+//! room for eleven. One insert moves all that stands behind it, so many are made at once, by [`Extend`].
+
+use std::fmt;
+use std::ops::{Index, RangeInclusive};
+
+/// See the top of the file.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct SortedMap<K, V>(Vec<(K, V)>);
+
+type Iter<'a, K, V> = std::iter::Map<std::slice::Iter<'a, (K, V)>, fn(&(K, V)) -> (&K, &V)>;
+
+impl<K: Ord, V> SortedMap<K, V> {
+    pub const fn new() -> Self {
+        Self(Vec::new())
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn get(&self, key: &K) -> Option<&V> {
+        self.place(key).ok().map(|at| &self.0[at].1)
+    }
+
+    pub fn contains_key(&self, key: &K) -> bool {
+        self.place(key).is_ok()
+    }
+
+    pub fn iter(&self) -> Iter<'_, K, V> {
+        self.0.iter().map(|(key, value)| (key, value))
+    }
+
+    pub fn keys(&self) -> impl DoubleEndedIterator<Item = &K> + Clone {
+        self.0.iter().map(|(key, _)| key)
+    }
+
+    pub fn values(&self) -> impl DoubleEndedIterator<Item = &V> + Clone {
+        self.0.iter().map(|(_, value)| value)
+    }
+
+    pub(super) fn range(&self, keys: RangeInclusive<K>) -> &[(K, V)] {
+        let rest = &self.0[self.0.partition_point(|(key, _)| key < keys.start())..];
+        &rest[..rest.partition_point(|(key, _)| key <= keys.end())]
+    }
+
+    pub(super) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        self.place(key).ok().map(|at| &mut self.0[at].1)
+    }
+
+    pub(super) fn insert(&mut self, key: K, value: V) {
+        match self.place(&key) {
+            Ok(at) => self.0[at].1 = value,
+            Err(at) => self.0.insert(at, (key, value)),
+        }
+    }
+
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(&K) -> bool) {
+        self.0.retain(|(key, _)| keep(key));
+    }
+
+    fn place(&self, key: &K) -> Result<usize, usize> {
+        self.0.binary_search_by(|(known, _)| known.cmp(key))
+    }
+
+    /// Of entries with one key the last stays.
+    fn order(&mut self) {
+        if self.0.is_sorted_by(|a, b| a.0 < b.0) {
+            return;
+        }
+        // This sort finds runs that are in order, and merges them.
+        self.0.sort_by(|a, b| a.0.cmp(&b.0));
+        self.0.dedup_by(|later, kept| {
+            let same = later.0 == kept.0;
+            if same {
+                std::mem::swap(later, kept);
+            }
+            same
+        });
+    }
+}
+
+impl<K: Ord, V> Default for SortedMap<K, V> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl<K: Ord, V> From<Vec<(K, V)>> for SortedMap<K, V> {
+    fn from(entries: Vec<(K, V)>) -> Self {
+        let mut map = Self(entries);
+        map.order();
+        map
+    }
+}
+
+impl<K: Ord, V> FromIterator<(K, V)> for SortedMap<K, V> {
+    fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
+        Vec::from_iter(entries).into()
+    }
+}
+
+impl<K: Ord, V> Extend<(K, V)> for SortedMap<K, V> {
+    fn extend<I: IntoIterator<Item = (K, V)>>(&mut self, entries: I) {
+        self.0.extend(entries);
+        self.order();
+    }
+}
+
+impl<'a, K: Ord, V> IntoIterator for &'a SortedMap<K, V> {
+    type Item = (&'a K, &'a V);
+    type IntoIter = Iter<'a, K, V>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.iter()
+    }
+}
+
+impl<K: Ord, V> Index<&K> for SortedMap<K, V> {
+    type Output = V;
+
+    fn index(&self, key: &K) -> &V {
+        self.get(key).expect("no entry has this key")
+    }
+}
+
+impl<K: Ord + fmt::Debug, V: fmt::Debug> fmt::Debug for SortedMap<K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn it_holds_what_a_tree_holds(
+            rounds in prop::collection::vec(prop::collection::vec((0_u8..24, any::<u8>()), 1..12), 1..6),
+        ) {
+            let (mut map, mut tree) = (SortedMap::new(), BTreeMap::new());
+            for entries in rounds {
+                let (key, value) = entries[0];
+                map.insert(key, value);
+                map.extend(entries[1..].iter().copied());
+                tree.extend(entries);
+                map.retain(|known| *known != value % 24);
+                tree.remove(&(value % 24));
+                prop_assert!(map.iter().eq(&tree));
+                prop_assert!((0..24).all(|key| map.get(&key) == tree.get(&key)));
+                let within = map.range(key..=key + 5).iter().map(|(key, value)| (key, value));
+                prop_assert!(within.eq(tree.range(key..=key + 5)));
+            }
+        }
+    }
+}
