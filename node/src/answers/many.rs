@@ -1,13 +1,12 @@
 //! Answers about several keys in one frame: all of them by the document that both sides have in force, or none.
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use kvasir_core::ring::Durability;
 use kvasir_storage::key::TableKey;
 
 use super::{Handler, Sent, not_formed, set_of};
 use crate::peer::{Many, Refusal, Reply, Told};
-use crate::replica::Pass;
+use crate::replica::{Pass, local};
 
 impl Handler {
     /// Leave to work on these keys, which this node must own as they are.
@@ -34,6 +33,7 @@ impl Handler {
     pub(super) async fn digests(&self, keys: &Many<()>) -> Result<Reply, Refusal> {
         let (keys, _pass) = self.enter_many(keys)?;
         let replica = &self.coordinate.replica;
+        replica.store().prefetch(keys.iter());
         let reading: Vec<_> = keys.iter().map(|key| replica.store().get(key)).collect();
         let mut digests = Vec::with_capacity(keys.len());
         for (key, read) in keys.iter().zip(reading) {
@@ -52,13 +52,19 @@ impl Handler {
         let (keys, pass) = self.enter_many(sets)?;
         self.listed(sent.from)?;
         let replica = &self.coordinate.replica;
-        // Side by side, since old records may have to be fetched from the disk.
-        let apply = |(key, (_, set)): (_, &(Bytes, Bytes))| {
-            let set = set_of(set);
-            async move { Ok(replica.apply(key, set?, sent.stamp, durability).await?) }
+        replica.prefetch(keys.iter());
+        // All are begun first, since old records may have to be fetched from the disk.
+        let begin = |(key, (_, set)): (_, &(Bytes, Bytes))| {
+            set_of(set).map(|set| replica.begin_apply(key, set, sent.stamp, durability))
         };
-        let applied: Vec<Result<_, Refusal>> =
-            join_all(keys.iter().zip(&sets.keys).map(apply)).await;
+        let begun: Vec<_> = keys.iter().zip(&sets.keys).map(begin).collect();
+        let mut applied = Vec::with_capacity(begun.len());
+        for one in begun {
+            applied.push(match one {
+                Ok(ticket) => local::applied(ticket.await).map_err(Refusal::from),
+                Err(why) => Err(why),
+            });
+        }
         drop(pass);
         let mut told = Vec::with_capacity(applied.len());
         for one in applied {

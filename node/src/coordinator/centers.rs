@@ -71,7 +71,7 @@ impl Coordinate {
         to: &Asker<Stored>,
     ) {
         // Whoever answers reads as well leaves hints for those that missed the write.
-        let reads = |node: &NodeId| plan.readers.iter().any(|reader| reader.node == *node);
+        let reads = |node: &NodeId| plan.readers().iter().any(|reader| reader.node == *node);
         nodes.sort_by_cached_key(|node| (!reads(node), self.learned.class(*node)));
         let crossing = Crossing {
             this: self.clone(),
@@ -104,7 +104,7 @@ impl Coordinate {
             return Err(Refusal::stale(epoch));
         }
         let near = |node: &NodeId| {
-            let named = plan.owners.iter().find(|owner| owner.node == *node);
+            let named = plan.owners().iter().find(|owner| owner.node == *node);
             named.is_some_and(|owner| owner.datacenter == plan.view.datacenter)
         };
         if !others.iter().all(|node| near(node) && *node != plan.view.me) {

@@ -75,11 +75,11 @@ pub(super) async fn merged(
     }
     let (mut plan, began) = (plan.clone(), plan.stores());
     loop {
-        match attempt(this, &plan, level, (sloppy, began), deadline).await? {
+        match Box::pin(attempt(this, &plan, level, (sloppy, began), deadline)).await? {
             Ok(read) => return Ok(read),
             // A newer version of the entry is needed: what was answered so far counts no more. Whoever reads
             // needs no copy of its own, so a node whose copy changed hands goes on as well.
-            Err(Newer(epoch)) => plan = this.newer(&plan, epoch, deadline).await?,
+            Err(Newer(epoch)) => plan = Box::pin(this.newer(&plan, epoch, deadline)).await?,
         }
     }
 }
@@ -199,7 +199,7 @@ async fn settle(
         let half = |node: &NodeId| {
             plan.shares_slot(*node) && !agreeing.contains(node) && again.wants(*node)
         };
-        let halves = plan.owners.iter().map(|o| o.node).filter(half);
+        let halves = plan.owners().iter().map(|o| o.node).filter(half);
         lacking.extend(halves.collect::<Vec<_>>());
         lacking.sort_unstable();
         lacking.dedup();
@@ -404,7 +404,7 @@ async fn repair(
     let Some(deadline) = wait else { return Ok(Ok(true)) };
     // Owners that did not take part in the read may take part in the repair.
     let mut spare = plan
-        .owners
+        .owners()
         .iter()
         .map(|o| o.node)
         .filter(|n| !lacking.contains(n) && !agreeing.contains(n));

@@ -119,7 +119,7 @@ impl Learned {
     pub(super) fn order(&self, plan: &Plan) -> Vec<NodeId> {
         self.forget_strangers(plan);
         let (now_ms, mut speeds, view) = (self.now_ms(), self.speeds.borrow_mut(), &plan.view);
-        let mut owners: Vec<_> = plan.readers.iter().collect();
+        let mut owners: Vec<_> = plan.readers().iter().collect();
         owners.sort_by_cached_key(|owner| {
             let node = owner.node;
             let away = owner.datacenter != view.datacenter;

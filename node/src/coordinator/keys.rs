@@ -10,7 +10,7 @@ use kvasir_core::version::{SiblingSet, Step, Told};
 
 use super::calm::{Begun, Calm, Place, VALUE_MAX};
 use super::error::RequestError;
-use super::request::{GetRequest, KeyOutcome, KeyRequest, KeysRequest, Tell, UpdateRequest};
+use super::request::{Few, GetRequest, KeyOutcome, KeyRequest, KeysRequest, Tell, UpdateRequest};
 use super::worker::Coordinate;
 use super::{route, update};
 use crate::peer::MANY_MAX;
@@ -21,7 +21,7 @@ const ALONE_MAX: usize = 64;
 /// A key that was not done together, and the write that was begun there if any was.
 struct Left {
     at: usize,
-    begun: Option<(Vec<Told>, Begun)>,
+    begun: Option<(Few<Told>, Box<Begun>)>,
 }
 
 /// Runs the steps on each key, as many together as a frame takes.
@@ -35,7 +35,7 @@ pub(super) async fn run(this: &Coordinate, request: KeysRequest, tell: Tell<'_>)
 async fn piece(
     this: &Coordinate,
     request: &KeysRequest,
-    keys: &[(Bytes, Vec<Step>)],
+    keys: &[(Bytes, Few<Step>)],
     tell: Tell<'_>,
 ) {
     let calm = Calm::of(this, &request.bucket, request.deadline);
@@ -71,13 +71,15 @@ fn only_looks(steps: &[Step]) -> bool {
 /// Reads what has to be read, then writes what that leaves to be written.
 async fn together(
     calm: &Calm<'_>,
-    keys: &[(Bytes, Vec<Step>)],
+    keys: &[(Bytes, Few<Step>)],
     places: &[Option<Place>],
     tell: Tell<'_>,
 ) -> Vec<Left> {
     let mut sets = read(calm, keys, places).await;
     let (now_ms, ttl) = (calm.now_ms(), calm.settings().ttl);
-    let (mut left, mut which, mut orders) = (Vec::new(), Vec::new(), Vec::new());
+    let writes = keys.iter().filter(|(_, steps)| !only_looks(steps)).count();
+    let (mut which, mut orders) = (Vec::with_capacity(writes), Vec::with_capacity(writes));
+    let mut left = Vec::new();
     for (at, (place, (_, steps))) in places.iter().zip(keys).enumerate() {
         let set = sets[at].take();
         let Some(place) = place.as_ref().filter(|_| set.is_some() || update::are_blind(steps))
@@ -111,7 +113,7 @@ async fn together(
 /// What is held under each key that has to be read for its steps, where enough replicas hold the same.
 async fn read(
     calm: &Calm<'_>,
-    keys: &[(Bytes, Vec<Step>)],
+    keys: &[(Bytes, Few<Step>)],
     places: &[Option<Place>],
 ) -> Vec<Option<SiblingSet>> {
     let mut sets = vec![None; places.len()];
@@ -127,8 +129,7 @@ async fn read(
         reads.push(place);
     }
     if !reads.is_empty() {
-        let found = calm.read(&reads, &levels).await;
-        which.into_iter().zip(found).for_each(|(at, set)| sets[at] = set);
+        calm.read(&reads, &levels, |number, set| sets[which[number]] = set).await;
     }
     sets
 }
@@ -137,8 +138,8 @@ async fn read(
 async fn one(
     this: &Coordinate,
     request: &KeysRequest,
-    (key, steps): &(Bytes, Vec<Step>),
-) -> Result<Vec<Told>, RequestError> {
+    (key, steps): &(Bytes, Few<Step>),
+) -> Result<Few<Told>, RequestError> {
     let KeysRequest { caller, bucket, deadline, .. } = request;
     let (caller, bucket, key, deadline) = (*caller, bucket.clone(), key.clone(), *deadline);
     if only_looks(steps) {
@@ -146,9 +147,9 @@ async fn one(
         let found = route::get(this, get).await?;
         return Ok(update::run(steps, Some(&found.set), found.now_ms, None).0);
     }
-    let request = UpdateRequest { caller, bucket, key, steps: steps.clone(), deadline };
+    let request = UpdateRequest { caller, bucket, key, steps: steps.to_vec(), deadline };
     match route::run(this, KeyRequest::Update(request)).await? {
-        KeyOutcome::Update(told) => Ok(told),
+        KeyOutcome::Update(told) => Ok(told.into()),
         _ => Err(RequestError::mismatch(true)),
     }
 }

@@ -70,7 +70,7 @@ impl Coordinator for Coordinate {
     fn put(&self, request: PutRequest) -> LocalBoxFuture<'_, Result<PutOutcome, RequestError>> {
         Box::pin(async move {
             let request = match request.repeats {
-                true => repeated::covering(self, request).await?,
+                true => Box::pin(repeated::covering(self, request)).await?,
                 false => request,
             };
             match route::run(self, KeyRequest::Put(request)).await? {

@@ -29,7 +29,7 @@ pub(super) async fn write(
         Err(RequestError::HoldsParts { may_be_stored }) => may_be_stored,
         done => return done,
     };
-    let written = exactly(this, plan, order, asked).await;
+    let written = Box::pin(exactly(this, plan, order, asked)).await;
     written.map_err(|error| if stored { error.after(1) } else { error })
 }
 

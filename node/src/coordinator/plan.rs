@@ -1,6 +1,7 @@
 //! Who owns a key, what the bucket's settings say, and where to send first. Pure: a function of the
 //! view and the request.
 
+use std::cell::OnceCell;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -33,10 +34,9 @@ pub struct Plan {
     pub route: Route,
     /// With what the data of this request is stamped: the generation from before any was read or minted.
     pub stamp: u64,
-    /// Who stores writes: this node first if it does, then by liveness, own data center first.
-    pub owners: Vec<Owner>,
-    /// Who answers reads, in the same order: one for each slot that can count.
-    pub readers: Vec<Owner>,
+    /// Put in order when they are first asked for: the short way never does.
+    owners: OnceCell<Vec<Owner>>,
+    readers: OnceCell<Vec<Owner>>,
     pub settings: BucketSettings,
 }
 
@@ -92,10 +92,12 @@ impl Plan {
         // One order for all partitions, another one for each node that asks: few nodes are asked by each,
         // and not the same ones by all.
         let me = plan.view.me;
-        plan.readers.sort_by_key(|o| {
+        let mut readers = plan.readers().to_vec();
+        readers.sort_by_key(|o| {
             let (away, rank) = (o.datacenter != plan.view.datacenter, plan.view.rank(o.node));
             (o.node != me, away, rank, o.node < me, o.node)
         });
+        plan.readers = readers.into();
         Ok(plan)
     }
 
@@ -110,18 +112,6 @@ impl Plan {
             ring.version(partition).ok_or_else(|| RequestError::NotServing {
                 reason: "the cluster document names no owner of this key".to_string(),
             })?;
-        let mut owners = ring.owners(partition).to_vec();
-        let seats = ring.seats(partition).iter();
-        let reader = |seat: &Seat| {
-            seat.reader.map(|node| Owner { node, datacenter: seat.datacenter.clone() })
-        };
-        let mut readers: Vec<Owner> = seats.filter_map(reader).collect();
-        for list in [&mut owners, &mut readers] {
-            // A stable sort keeps the document's order among equals.
-            list.sort_by_key(|o| {
-                (o.node != view.me, o.datacenter != view.datacenter, view.rank(o.node))
-            });
-        }
         let route = Route { partition, version, entry_hash };
         let settings = ring.document().settings(bucket).clone();
         let table_key = TableKey::new(hash, bucket, key);
@@ -136,10 +126,33 @@ impl Plan {
             hash,
             table_key,
             route,
-            owners,
-            readers,
+            owners: OnceCell::new(),
+            readers: OnceCell::new(),
             settings,
         })
+    }
+
+    /// Who stores writes: this node first if it does, then by liveness, own data center first.
+    pub fn owners(&self) -> &[Owner] {
+        self.owners
+            .get_or_init(|| self.in_order(self.formed.ring.owners(self.route.partition).to_vec()))
+    }
+
+    /// Who answers reads, in the same order: one for each slot that can count.
+    pub fn readers(&self) -> &[Owner] {
+        let reader = |seat: &Seat| {
+            seat.reader.map(|node| Owner { node, datacenter: seat.datacenter.clone() })
+        };
+        self.readers.get_or_init(|| self.in_order(self.seats().iter().filter_map(reader).collect()))
+    }
+
+    fn in_order(&self, mut owners: Vec<Owner>) -> Vec<Owner> {
+        let view = &self.view;
+        // A stable sort keeps the document's order among equals.
+        owners.sort_by_key(|o| {
+            (o.node != view.me, o.datacenter != view.datacenter, view.rank(o.node))
+        });
+        owners
     }
 
     /// The same request, planned by what is known now.
@@ -193,12 +206,12 @@ impl Plan {
 
     /// Whether this node holds a copy of the key that answers reads: then it coordinates.
     pub fn owns(&self) -> bool {
-        self.readers.iter().any(|o| o.node == self.view.me)
+        self.seats().iter().any(|seat| seat.reader == Some(self.view.me))
     }
 
     /// Whether this node stores writes of the key, be it read or not.
     pub fn stores(&self) -> bool {
-        self.owners.iter().any(|o| o.node == self.view.me)
+        self.owners().iter().any(|o| o.node == self.view.me)
     }
 
     /// The tenure under which a node holds a copy of the key, or comes to hold one.

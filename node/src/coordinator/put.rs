@@ -44,7 +44,6 @@ pub(super) async fn put(
     request: &PutRequest,
 ) -> Result<PutOutcome, RequestError> {
     let level = request.w.unwrap_or(plan.settings.w);
-    plan.tally(level)?;
     let order = Order {
         context: plan.context(request.token.as_deref())?,
         writes: writes(this, plan, request)?,

@@ -110,6 +110,9 @@ pub struct UpdateRequest {
     pub deadline: Instant,
 }
 
+/// A list that mostly has one item, and then takes no memory of its own.
+pub type Few<T> = smallvec::SmallVec<[T; 1]>;
+
 /// Run steps on several keys of a bucket of the `redis` mode, each for itself: one may fail while others are written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeysRequest {
@@ -118,13 +121,13 @@ pub struct KeysRequest {
     /// The bucket, 1 to 255 bytes.
     pub bucket: Bytes,
     /// Different keys of 1 to 4,096 bytes, each with what to do, in order.
-    pub keys: Vec<(Bytes, Vec<Step>)>,
+    pub keys: Vec<(Bytes, Few<Step>)>,
     /// When the client stops waiting.
     pub deadline: Instant,
 }
 
 /// Called once for each key of a [`KeysRequest`] as soon as it is done, with its number and what became of it.
-pub type Tell<'a> = &'a dyn Fn(usize, Result<Vec<Told>, RequestError>);
+pub type Tell<'a> = &'a dyn Fn(usize, Result<Few<Told>, RequestError>);
 
 /// How siblings of the bucket are shown: the bucket's mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

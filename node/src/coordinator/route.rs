@@ -74,10 +74,10 @@ async fn by(
         KeyRequest::Get(request) => get::get(this, plan, request).await.map(KeyOutcome::Get),
         KeyRequest::Put(request) => put::put(this, plan, request).await.map(KeyOutcome::Put),
         KeyRequest::Delete(request) => {
-            delete::delete(this, plan, request).await.map(KeyOutcome::Delete)
+            Box::pin(delete::delete(this, plan, request)).await.map(KeyOutcome::Delete)
         }
         KeyRequest::Update(request) => {
-            update::update(this, plan, request).await.map(KeyOutcome::Update)
+            Box::pin(update::update(this, plan, request)).await.map(KeyOutcome::Update)
         }
     }
 }

@@ -51,8 +51,8 @@ impl Seats {
     pub fn open(plan: &Plan, sloppy: bool) -> Self {
         Self {
             bench: sloppy.then(|| plan.bench()),
-            owners: plan.owners.clone(),
-            slots: plan.owners.iter().map(|o| (o.node, plan.slot_of(o.node))).collect(),
+            owners: plan.owners().to_vec(),
+            slots: plan.owners().iter().map(|o| (o.node, plan.slot_of(o.node))).collect(),
             open: Vec::new(),
             seated: BTreeMap::new(),
         }
@@ -81,7 +81,7 @@ impl Seats {
         }
         if !plan.owns() {
             let me = plan.view.me;
-            let place = plan.owners.iter().find(|o| o.datacenter == plan.view.datacenter);
+            let place = plan.owners().iter().find(|o| o.datacenter == plan.view.datacenter);
             let owner = place.ok_or_else(|| RequestError::NotServing {
                 reason: "this node can stand in for no owner of the key".to_string(),
             })?;

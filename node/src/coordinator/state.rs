@@ -48,7 +48,7 @@ async fn sum(
 ) -> Option<u64> {
     let plan = Plan::of_partition(this.views.load(), &Default::default(), partition).ok()?;
     let node = if part.depth > partition.k { part } else { Node::of(partition) };
-    let asked = plan.readers.iter().map(|owner| async {
+    let asked = plan.readers().iter().map(|owner| async {
         if owner.node == plan.view.me {
             let sum = this.replica.trees().sum(node)?;
             return this.enter(&plan).ok().map(|_| sum);

@@ -32,11 +32,11 @@ pub(super) async fn held_by_enough(
     // Who is silent does not keep the others' answer back.
     let deadline = deadline.min(Instant::now() + PATIENCE);
     let mut answers: Answers<Held> = Answers::until(deadline);
-    for owner in &plan.readers {
+    for owner in plan.readers() {
         this.send_read(plan, owner.node, true, &answers);
     }
     let mut sets = Vec::new();
-    for _ in &plan.readers {
+    for _ in plan.readers() {
         match answers.next(deadline).await {
             Some((node, Ok(Held::Set(set)))) => sets.push((node, set)),
             Some(_) => {}

@@ -8,7 +8,7 @@ use kvasir_core::version::{
 
 use super::error::RequestError;
 use super::plan::Plan;
-use super::request::UpdateRequest;
+use super::request::{Few, UpdateRequest};
 use super::worker::Coordinate;
 use super::write::Asked;
 use super::{get, over};
@@ -32,7 +32,7 @@ pub(super) async fn update(
     if let Some(order) = order {
         over::write(this, plan, order, Asked { level, sloppy, durability, deadline }).await?;
     }
-    Ok(told)
+    Ok(told.into_vec())
 }
 
 /// Whether steps do the same whatever the key holds: the first gives it a value and a life, and shows nothing.
@@ -54,7 +54,7 @@ pub(super) fn run(
     read: Option<&SiblingSet>,
     now_ms: u64,
     ttl: Option<u64>,
-) -> (Vec<Told>, Option<Order>) {
+) -> (Few<Told>, Option<Order>) {
     let nothing = SiblingSet::new();
     let before = read.unwrap_or(&nothing);
     let mut key = Key::of(before, now_ms);

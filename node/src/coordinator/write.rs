@@ -146,7 +146,7 @@ impl Counting {
         let seats = Seats::new(new, sloppy, true, &mut tally)?;
         let same = |node: &NodeId| old.tenure(*node).is_some_and(|t| new.tenure(*node) == Some(t));
         self.stored.retain(same);
-        for owner in new.owners.iter().filter(|owner| self.stored.contains(&owner.node)) {
+        for owner in new.owners().iter().filter(|owner| self.stored.contains(&owner.node)) {
             tally.ack(owner.node)?;
         }
         Ok(Self { tally, seats, ..self })
@@ -271,7 +271,7 @@ impl Coordinate {
     ) {
         let view = &plan.view;
         let mut centers: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
-        for owner in plan.owners.iter().filter(|owner| owner.node != view.me) {
+        for owner in plan.owners().iter().filter(|owner| owner.node != view.me) {
             match owner.datacenter != view.datacenter && view.rank(owner.node) == 0 {
                 true => centers.entry(&owner.datacenter).or_default().push(owner.node),
                 false => self.send_write(plan, owner.node, delta, durability, to),

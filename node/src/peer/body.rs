@@ -32,7 +32,9 @@ pub(super) fn bounded(what: &'static str, bytes: &Bytes, limit: usize) -> Result
 
 /// Encodes any plain message.
 pub(super) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("plain data of known lengths always encodes into a vector")
+    let length = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
+    let bytes = length.and_then(|length| postcard::to_io(value, Vec::with_capacity(length)));
+    bytes.expect("plain data of known lengths always encodes into a vector")
 }
 
 /// Decodes a plain message that fills `body` exactly.

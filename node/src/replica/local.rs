@@ -107,14 +107,14 @@ pub fn set_of(record: &Bytes) -> SiblingSet {
     Record::decode_shared(record).expect("this node wrote it").set
 }
 
-/// What the engine tells of a mint.
-pub type Minting = Result<Applied<Result<Minted, LocalError>>, WriteError>;
+/// What the engine tells of an update.
+pub type Updated<T> = Result<Applied<Result<T, LocalError>>, WriteError>;
 
-/// The write that came of it.
+/// What came of it.
 ///
 /// # Errors
 /// Any [`LocalError`]; the write was not applied.
-pub fn minted(told: Minting) -> Result<Applied<Minted>, LocalError> {
+pub fn applied<T>(told: Updated<T>) -> Result<Applied<T>, LocalError> {
     let applied = told?;
     Ok(Applied { out: applied.out?, durable: applied.durable })
 }
@@ -311,6 +311,12 @@ impl Replica {
         Ok(stored.as_ref().map(Record::decode_shared).transpose()?)
     }
 
+    /// Says that these keys are about to be written: see [`Store::prefetch`].
+    pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a TableKey> + Clone) {
+        keys.clone().for_each(|key| self.trees.tree().prepare(key.hash()));
+        self.store.prefetch(keys);
+    }
+
     /// Mints a dot for a client's write and stores it. The answer comes when the write is visible
     /// here; its `durable` ticket when it is stored at `durability`.
     ///
@@ -322,10 +328,10 @@ impl Replica {
         order: Order,
         durability: Durability,
     ) -> Result<Applied<Minted>, LocalError> {
-        minted(self.begin_mint(key, order, durability)?.await)
+        applied(self.begin_mint(key, order, durability)?.await)
     }
 
-    /// Begins to mint: done already unless the old record has to be fetched from the disk. [`minted`] reads the outcome.
+    /// Begins to mint: done already unless the old record has to be fetched from the disk. [`applied`] reads the outcome.
     ///
     /// # Errors
     /// As [`Self::mint`].
@@ -334,7 +340,7 @@ impl Replica {
         key: &TableKey,
         order: Order,
         durability: Durability,
-    ) -> Result<Ticket<Minting>, LocalError> {
+    ) -> Result<Ticket<Updated<Minted>>, LocalError> {
         let stamped = self.stamped(order)?;
         let minter = self.minter.clone();
         Ok(self.store.update(key, engine(durability), move |old| {
@@ -357,7 +363,18 @@ impl Replica {
         stamp: u64,
         durability: Durability,
     ) -> Result<Applied<Option<Outranked>>, LocalError> {
-        self.take_in(key, (delta, stamp), durability, |set, delta, _| set.outranks(delta)).await
+        applied(self.begin_apply(key, delta, stamp, durability).await)
+    }
+
+    /// Begins to apply: done already unless the old record has to be fetched from the disk.
+    pub fn begin_apply(
+        &self,
+        key: &TableKey,
+        delta: SiblingSet,
+        stamp: u64,
+        durability: Durability,
+    ) -> Ticket<Updated<Option<Outranked>>> {
+        self.take_in(key, (delta, stamp), durability, |set, delta, _| set.outranks(delta))
     }
 
     /// Merges a set that another node minted or holds, or that was read from one. `stamp` is the
@@ -374,37 +391,33 @@ impl Replica {
         stamp: u64,
         durability: Durability,
     ) -> Result<Applied<bool>, LocalError> {
-        self.take_in(key, (delta, stamp), durability, |_, _, changed| changed).await
+        applied(self.take_in(key, (delta, stamp), durability, |_, _, changed| changed).await)
     }
 
     /// Merges a set; `told` makes the answer, of all that is held then, what came, and whether that changed anything.
-    async fn take_in<T: Send + 'static>(
+    fn take_in<T: Send + 'static>(
         &self,
         key: &TableKey,
         (delta, stamp): (SiblingSet, u64),
         durability: Durability,
         told: impl FnOnce(&SiblingSet, &SiblingSet, bool) -> T + Send + 'static,
-    ) -> Result<Applied<T>, LocalError> {
+    ) -> Ticket<Updated<T>> {
         self.observe(&delta);
         let (minter, planted) = (self.minter.clone(), self.planted);
         let (generation, room) = (self.generation.clone(), self.room.clone());
-        let applied = self
-            .store
-            .update(key, engine(durability), move |old| {
-                if let Err(error) = in_time(&generation, stamp, planted) {
-                    return (Change::Keep, Err(error));
+        self.store.update(key, engine(durability), move |old| {
+            if let Err(error) = in_time(&generation, stamp, planted) {
+                return (Change::Keep, Err(error));
+            }
+            let merged = merge_into(old, &minter, &delta, planted);
+            split(merged.and_then(|(record, changed)| {
+                if changed {
+                    room.for_set(&delta)?;
                 }
-                let merged = merge_into(old, &minter, &delta, planted);
-                split(merged.and_then(|(record, changed)| {
-                    if changed {
-                        room.for_set(&delta)?;
-                    }
-                    let out = told(&record.set, &delta, changed);
-                    Ok((changed.then_some(record), out))
-                }))
-            })
-            .await?;
-        Ok(Applied { out: applied.out?, durable: applied.durable })
+                let out = told(&record.set, &delta, changed);
+                Ok((changed.then_some(record), out))
+            }))
+        })
     }
 }
 

@@ -68,6 +68,7 @@ impl TableKey {
     }
 
     /// The ring hash.
+    #[inline]
     pub fn hash(&self) -> u64 {
         let mut head = [0; 8];
         head.copy_from_slice(&self.0[..8]);

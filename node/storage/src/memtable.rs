@@ -92,6 +92,11 @@ impl Memtable {
         self.buckets[self.bucket_of(hash)].newest(hash, key.as_bytes())
     }
 
+    /// Has the processor fetch where a lookup of this hash begins.
+    pub(crate) fn touch(&self, hash: u64) {
+        std::hint::black_box(self.buckets[self.bucket_of(hash)].touch());
+    }
+
     /// Every version from a key on: keys ascending, the newest version of a key first.
     pub(crate) fn versions(self: &Arc<Self>, from: Bytes) -> Walk {
         let mut head = [0; 8];

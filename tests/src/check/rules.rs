@@ -256,7 +256,7 @@ impl Report {
             self.outcomes,
             shown.join("\n  "),
             self.failed.join("\n  "),
- self.trail.join("\n")
+            self.trail.join("\n")
         );
     }
 }

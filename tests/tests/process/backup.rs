@@ -230,7 +230,7 @@ fn a_backup_of_three_nodes_comes_back_into_five() {
         assert!(alone(&["backup", "verify", at]).status.success());
 
         let soon = Instant::now() + Duration::from_millis(300);
-let stopped = killed(&second, &restore, || Instant::now() >= soon).await;
+        let stopped = killed(&second, &restore, || Instant::now() >= soon).await;
         println!(
             "{} (it was {}killed before)",
             done(&second, &restore).trim(),

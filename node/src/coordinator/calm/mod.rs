@@ -6,6 +6,9 @@
 //! here that would be decided otherwise on the long way, which is that of [`super::get`] and [`super::write`]. Whatever does
 //! not go as it mostly does (replicas that differ, an owner that refuses or is silent, another cluster document) is left to
 //! it: a read begins there anew ([`reads`]), a write that has its dot goes on with it ([`writes`]).
+//!
+//! A future is as large as the largest that it may wait for, and is copied when it is made. So the long way is always
+//! entered through a box.
 
 mod reads;
 mod together;
@@ -18,6 +21,7 @@ use kvasir_core::id::NodeId;
 use kvasir_core::quorum::Level;
 use kvasir_core::ring::{BucketSettings, Partition};
 use kvasir_storage::key::TableKey;
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::plan::Plan;
@@ -38,6 +42,9 @@ pub(super) struct Calm<'a> {
     formed: Arc<Formed>,
 }
 
+/// The owners of a key beside this node: two, where there are three copies.
+type Others = SmallVec<[NodeId; 2]>;
+
 /// A key that nothing disturbs.
 #[derive(Clone)]
 pub(super) struct Place {
@@ -45,8 +52,7 @@ pub(super) struct Place {
     table_key: TableKey,
     /// By which entry of its partition.
     route: Route,
-    /// The owners beside this node.
-    others: Vec<NodeId>,
+    others: Others,
     /// All of them understand frames of several keys.
     several: bool,
 }
@@ -92,7 +98,7 @@ impl<'a> Calm<'a> {
         table_key: impl FnOnce() -> TableKey,
     ) -> Option<Place> {
         let (ring, view) = (&self.formed.ring, &self.view);
-        let (mut others, mut owns) = (Vec::new(), false);
+        let (mut others, mut owns) = (Others::new(), false);
         for seat in ring.seats(partition) {
             let &[node] = &seat.writers[..] else { return None };
             if seat.reader != Some(node) || seat.datacenter != view.datacenter {

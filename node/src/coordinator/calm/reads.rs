@@ -14,7 +14,7 @@ use kvasir_core::version::{Record, SiblingSet};
 use kvasir_storage::{ReadError, Ticket};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Calm, Place};
+use super::{Calm, Others, Place};
 use crate::coordinator::hedge::PATIENCE;
 use crate::coordinator::seats::LOOK;
 use crate::peer::{Refusal, Reply, Request, Route};
@@ -33,7 +33,7 @@ struct Comparing {
     /// How many were asked and have not answered.
     open: usize,
     /// Who was not asked, the next one last.
-    others: Vec<NodeId>,
+    others: Others,
 }
 
 impl Comparing {
@@ -74,7 +74,7 @@ fn next(
     let mut asked: BTreeMap<NodeId, Which> = BTreeMap::new();
     for (at, one) in comparing.iter_mut().enumerate() {
         let from = one.others.len().saturating_sub(count(one));
-        for node in one.others.split_off(from).into_iter().rev() {
+        for node in one.others.drain(from..).rev() {
             one.open += 1;
             asked.entry(node).or_default().push((at, one.number));
         }
@@ -83,15 +83,9 @@ fn next(
 }
 
 impl Calm<'_> {
-    /// What is held under each key, where as many replicas as all of the levels want hold the same.
-    pub async fn read(&self, keys: &[&Place], levels: &[Level]) -> Vec<Option<SiblingSet>> {
-        let mut sets = vec![None; keys.len()];
-        self.read_each(keys, levels, |number, set| sets[number] = set).await;
-        sets
-    }
-
-    /// As [`Self::read`], and tells of each key by its number as soon as it is known.
-    pub async fn read_each(
+    /// Tells of each key by its number, as soon as it is known, what as many replicas hold as all of the levels want; none
+    /// where they differ.
+    pub async fn read(
         &self,
         keys: &[&Place],
         levels: &[Level],
@@ -100,13 +94,18 @@ impl Calm<'_> {
         let Some(pass) = self.enter().map(Rc::new) else {
             return (0..keys.len()).for_each(|number| tell(number, None));
         };
-        let get = |place: &&Place| self.this.replica.store().get(&place.table_key);
-        let reading = keys.iter().map(get).enumerate();
-        let (near, far): (Vec<_>, Vec<_>) = reading.partition(|(_, read)| read.is_ready());
+        let store = self.this.replica.store();
+        store.prefetch(keys.iter().map(|place| &place.table_key));
+        let mut near: Vec<_> =
+            keys.iter().map(|place| store.get(&place.table_key)).enumerate().collect();
+        let far: Vec<_> = near.extract_if(.., |(_, read)| !read.is_ready()).collect();
         let tell = RefCell::new(tell);
+        if far.is_empty() {
+            return self.read_these(near, pass, (keys, levels), &tell).await;
+        }
         let far = self.read_these(far, pass.clone(), (keys, levels), &tell);
         // What has to come from the disk keeps no other waiting.
-        join(self.read_these(near, pass, (keys, levels), &tell), far).await;
+        Box::pin(join(self.read_these(near, pass, (keys, levels), &tell), far)).await;
     }
 
     async fn read_these(
@@ -117,8 +116,8 @@ impl Calm<'_> {
         tell: &RefCell<impl FnMut(usize, Option<SiblingSet>)>,
     ) {
         let missing = |place: &Place| {
-            let wanted = levels.iter().map(|level| Self::wanted(place, *level));
-            wanted.collect::<Option<Vec<_>>>()?.into_iter().max().map(|wanted| wanted - 1)
+            let mut wanted = levels.iter().map(|level| Self::wanted(place, *level));
+            wanted.try_fold(0, |most, wanted| Some(wanted?.max(most)))?.checked_sub(1)
         };
         let mut comparing = Vec::with_capacity(reading.len());
         for (number, read) in reading {
@@ -127,7 +126,11 @@ impl Calm<'_> {
             let set = self.this.replica.found(&place.table_key, found).ok();
             // What this node could not read is not compared.
             let missing = missing(place).filter(|_| set.is_some());
-            let compared = missing > Some(0) && set.as_ref().is_some_and(|set| !set.is_empty());
+            if missing.unwrap_or(0) == 0 {
+                tell.borrow_mut()(number, missing.and(set));
+                continue;
+            }
+            let compared = set.as_ref().is_some_and(|set| !set.is_empty());
             let own = held.filter(|_| compared).and_then(|held| Record::digest(&held).ok()?);
             comparing.push(Comparing {
                 number,
@@ -140,17 +143,15 @@ impl Calm<'_> {
             });
         }
         drop(pass);
-        let alone = |one: &&mut Comparing| one.missing.unwrap_or(0) == 0;
-        comparing.iter_mut().filter(alone).for_each(|one| one.tell(tell));
         self.compare(keys, &mut comparing, tell).await;
         comparing.iter_mut().for_each(|one| one.tell(tell));
     }
 
     /// Nodes with the fastest last, from where they are taken.
-    fn by_speed(&self, others: &[NodeId]) -> Vec<NodeId> {
-        let mut others: Vec<NodeId> = others.iter().rev().copied().collect();
+    fn by_speed(&self, others: &[NodeId]) -> Others {
+        let mut others: Others = others.iter().rev().copied().collect();
         if others.len() > 1 {
-            others.sort_by_cached_key(|node| Reverse(self.this.learned.class(*node)));
+            others.sort_by_key(|node| Reverse(self.this.learned.class(*node)));
         }
         others
     }

@@ -27,9 +27,9 @@ const BYTES_MAX: usize = 1 << 20;
 /// What became of a write.
 pub(super) enum Outcome {
     /// Enough have stored it, or it failed.
-    Done(Result<Begun, RequestError>),
+    Done(Result<Box<Begun>, RequestError>),
     /// It goes on by itself: with its dot, or none where nothing was stored.
-    Left(Option<Begun>),
+    Left(Option<Box<Begun>>),
 }
 
 /// By what all keys of a batch are found.
@@ -64,7 +64,8 @@ struct Writes {
     asked: Asked,
     /// Of their values.
     bytes: usize,
-    writes: Vec<(Place, Order)>,
+    places: Vec<Place>,
+    orders: Vec<Order>,
     replies: Vec<Option<oneshot::Sender<Outcome>>>,
 }
 
@@ -76,6 +77,11 @@ struct Reads {
     replies: Vec<Option<oneshot::Sender<Option<SiblingSet>>>>,
 }
 
+/// A list that most batches do not outgrow.
+fn room<T>() -> Vec<T> {
+    Vec::with_capacity(8)
+}
+
 /// Answers one of those who asked. It may have gone.
 fn answer<T>(replies: &mut [Option<oneshot::Sender<T>>], number: usize, outcome: T) {
     let _ = replies[number].take().map(|reply| reply.send(outcome));
@@ -84,9 +90,8 @@ fn answer<T>(replies: &mut [Option<oneshot::Sender<T>>], number: usize, outcome:
 impl Batch for Writes {
     fn work(self: Box<Self>) -> LocalBoxFuture<'static, ()> {
         async move {
-            let Self { ground, asked, writes, mut replies, .. } = *self;
+            let Self { ground, asked, places, orders, mut replies, .. } = *self;
             let asked = Asked { deadline: ground.deadline, ..asked };
-            let (places, orders): (Vec<Place>, Vec<Order>) = writes.into_iter().unzip();
             let done = |number, outcome| answer(&mut replies, number, Outcome::Done(outcome));
             let left = ground.calm().write(places.iter().zip(orders).collect(), asked, done).await;
             for (number, begun) in left {
@@ -103,7 +108,7 @@ impl Batch for Reads {
             let Self { ground, level, places, mut replies } = *self;
             let places: Vec<&Place> = places.iter().collect();
             let tell = |number, set| answer(&mut replies, number, set);
-            ground.calm().read_each(&places, &[level], tell).await;
+            ground.calm().read(&places, &[level], tell).await;
         }
         .boxed_local()
     }
@@ -118,7 +123,7 @@ impl Calm<'_> {
     /// Has a write done with others.
     pub(super) fn write_together(
         &self,
-        place: Place,
+        place: &Place,
         order: Order,
         asked: Asked,
     ) -> oneshot::Receiver<Outcome> {
@@ -131,19 +136,21 @@ impl Calm<'_> {
                 batch.ground.is_that_of(self)
                     && same(&batch.asked) == same(&asked)
                     && batch.bytes + bytes < BYTES_MAX
-                    && Self::has_room(&place, batch.writes.len())
+                    && Self::has_room(place, batch.places.len())
             },
             || Writes {
                 ground: Ground::of(self),
                 asked,
                 bytes: 0,
-                writes: Vec::new(),
-                replies: Vec::new(),
+                places: room(),
+                orders: room(),
+                replies: room(),
             },
             |batch| {
                 batch.ground.deadline = batch.ground.deadline.max(self.deadline);
                 batch.bytes += bytes;
-                batch.writes.push((place.clone(), order));
+                batch.places.push(place.clone());
+                batch.orders.push(order);
                 batch.replies.push(Some(reply));
             },
         );
@@ -163,7 +170,7 @@ impl Calm<'_> {
                     && batch.level == level
                     && Self::has_room(place, batch.places.len())
             },
-            || Reads { ground: Ground::of(self), level, places: vec![], replies: vec![] },
+            || Reads { ground: Ground::of(self), level, places: room(), replies: room() },
             |batch| {
                 batch.ground.deadline = batch.ground.deadline.max(self.deadline);
                 batch.places.push(place.clone());

@@ -12,6 +12,7 @@ use kvasir_core::id::NodeId;
 use kvasir_core::quorum::Level;
 use kvasir_core::version::Outranked;
 use kvasir_storage::{Applied, Ticket, WriteError};
+use smallvec::SmallVec;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -27,8 +28,8 @@ use crate::coordinator::worker::Coordinate;
 use crate::coordinator::write::{self, Asked, Written, cover, go_on};
 use crate::peer::{Many, Refusal, Reply, Request, Route, Told};
 use crate::planted::Bug;
-use crate::replica::local::{self, minted};
-use crate::replica::{LocalError, Minted, Order, Pass, View};
+use crate::replica::local::{Updated, applied};
+use crate::replica::{Minted, Order, Pass, View};
 
 /// A write that has its dot.
 pub(in crate::coordinator) struct Begun {
@@ -38,7 +39,7 @@ pub(in crate::coordinator) struct Begun {
     /// How many have to store it.
     enough: usize,
     /// What the owners said so far, this node too.
-    said: Vec<Said<Stored>>,
+    said: SmallVec<[Said<Stored>; 2]>,
     /// Brings what they say later, and what they said, where that is not enough yet.
     answers: Option<Answers<Stored>>,
 }
@@ -72,18 +73,54 @@ impl Begun {
     }
 }
 
-/// A write that this node is about to give its dot.
-struct Minting<'a> {
+/// A write and its number, before it has a dot.
+struct Wanted<'a> {
     number: usize,
     place: &'a Place,
     order: Order,
-    minting: Result<Ticket<local::Minting>, LocalError>,
 }
 
-impl Minting<'_> {
-    /// Whether nothing has to be read for it any more.
-    fn is_done(&self) -> bool {
-        self.minting.as_ref().map_or(true, Ticket::is_ready)
+/// Writes that go on by themselves, by their numbers: with their dots, or none where nothing was stored.
+type Left = Vec<(usize, Option<Box<Begun>>)>;
+
+/// Writes that are in the log of this node and go to the other owners together.
+struct Logged<'a> {
+    numbers: Vec<usize>,
+    places: Vec<&'a Place>,
+    /// Each is taken away when it is done.
+    begun: Vec<Option<Box<Begun>>>,
+    /// Those that got no dot, and why.
+    failed: Vec<(usize, RequestError)>,
+}
+
+impl<'a> Logged<'a> {
+    fn with_capacity(writes: usize) -> Self {
+        let (numbers, places) = (Vec::with_capacity(writes), Vec::with_capacity(writes));
+        Self { numbers, places, begun: Vec::with_capacity(writes), failed: Vec::new() }
+    }
+
+    fn add(
+        &mut self,
+        Wanted { number, place, order }: Wanted<'a>,
+        told: Updated<Minted>,
+        level: Level,
+    ) {
+        let Applied { out: minted, durable } = match applied(told) {
+            Ok(applied) => applied,
+            Err(error) => return self.failed.push((number, error.into())),
+        };
+        let enough = Calm::wanted(place, level).unwrap_or(usize::MAX);
+        let (durable, said) = (Some(durable), SmallVec::new());
+        self.numbers.push(number);
+        self.places.push(place);
+        self.begun.push(Some(Box::new(Begun {
+            order,
+            minted,
+            durable,
+            enough,
+            said,
+            answers: None,
+        })));
     }
 }
 
@@ -96,60 +133,75 @@ type Answer = (NodeId, Vec<usize>, Vec<Told>);
 impl Calm<'_> {
     /// Writes each key as ordered and tells of each that is done, by its number. Gives back the others: those that have
     /// their dot go on with [`Self::finish`], of the rest nothing was stored.
-    pub async fn write<'a>(
+    pub async fn write(
         &self,
-        writes: Vec<(&'a Place, Order)>,
+        writes: Vec<(&Place, Order)>,
         asked: Asked,
-        tell: impl FnMut(usize, Result<Begun, RequestError>),
-    ) -> Vec<(usize, Option<Begun>)> {
+        tell: impl FnMut(usize, Result<Box<Begun>, RequestError>),
+    ) -> Left {
         let none = || (0..writes.len()).map(|number| (number, None)).collect();
         if writes.iter().any(|(place, _)| Self::wanted(place, asked.level).is_none()) {
             // The long way refuses a level that cannot be met, before anything is stored.
             return none();
         }
-        let Some(pass) = self.enter().map(Rc::new) else { return none() };
-        let begin = |(number, (place, order)): (usize, (&'a Place, Order))| {
-            let replica = &self.this.replica;
+        let Some(pass) = self.enter() else { return none() };
+        let replica = &self.this.replica;
+        replica.prefetch(writes.iter().map(|(place, _)| &place.table_key));
+        let (mut near, mut far) = (Logged::with_capacity(writes.len()), Vec::new());
+        for (number, (place, order)) in writes.into_iter().enumerate() {
             let minting = replica.begin_mint(&place.table_key, order.clone(), asked.durability);
-            Minting { number, place, order, minting }
-        };
-        let minting = writes.into_iter().enumerate().map(begin);
-        let (near, far): (Vec<_>, Vec<_>) = minting.partition(Minting::is_done);
+            let write = Wanted { number, place, order };
+            match minting {
+                Ok(ticket) if ticket.is_ready() => near.add(write, ticket.wait(), asked.level),
+                Ok(ticket) => far.push((write, ticket)),
+                Err(error) => near.failed.push((number, error.into())),
+            }
+        }
         let tell = RefCell::new(tell);
         if far.is_empty() {
-            return self.store(near, pass, asked, &tell).await;
+            drop(pass);
+            return self.store(near, asked, &tell).await;
         }
         // Whose old record has to come from the disk keeps no other waiting.
-        let far = self.store(far, pass.clone(), asked, &tell);
-        let (mut left, later) = join(self.store(near, pass, asked, &tell), far).await;
+        let far =
+            async { self.store(self.logged(far, pass, asked.level).await, asked, &tell).await };
+        let (mut left, later) = Box::pin(join(self.store(near, asked, &tell), far)).await;
         left.extend(later);
         left
+    }
+
+    /// Waits until writes have their dots.
+    async fn logged<'a>(
+        &self,
+        writes: Vec<(Wanted<'a>, Ticket<Updated<Minted>>)>,
+        _pass: Pass,
+        level: Level,
+    ) -> Logged<'a> {
+        let mut logged = Logged::with_capacity(writes.len());
+        for (write, ticket) in writes {
+            match timeout_at(self.deadline, ticket).await {
+                Ok(told) => logged.add(write, told, level),
+                // Whether it will be minted is not known.
+                Err(_) => logged.failed.push((write.number, RequestError::mismatch(true))),
+            }
+        }
+        logged
     }
 
     /// Goes on with writes that were begun here, until enough have stored them.
     async fn store(
         &self,
-        writes: Vec<Minting<'_>>,
-        pass: Rc<Pass>,
+        Logged { numbers, places, mut begun, failed }: Logged<'_>,
         asked: Asked,
-        tell: &RefCell<impl FnMut(usize, Result<Begun, RequestError>)>,
-    ) -> Vec<(usize, Option<Begun>)> {
-        let (mut left, mut numbers) = (Vec::new(), Vec::with_capacity(writes.len()));
-        let (mut places, mut begun) =
-            (Vec::with_capacity(writes.len()), Vec::with_capacity(writes.len()));
-        for write in writes {
-            let (number, place) = (write.number, write.place);
-            match self.begun(write, asked.level).await {
-                Ok(one) => {
-                    numbers.push(number);
-                    places.push(place);
-                    begun.push(Some(one));
-                }
-                Err(error) if error.may_be_stored() => tell.borrow_mut()(number, Err(error)),
-                Err(_) => left.push((number, None)),
+        tell: &RefCell<impl FnMut(usize, Result<Box<Begun>, RequestError>)>,
+    ) -> Left {
+        let mut left = Vec::new();
+        for (number, error) in failed {
+            match error.may_be_stored() {
+                true => tell.borrow_mut()(number, Err(error)),
+                false => left.push((number, None)),
             }
         }
-        drop(pass);
         let mut done = |at: usize, outcome| tell.borrow_mut()(numbers[at], outcome);
         let later = self.count(&places, &mut begun, asked.durability, &mut done).await;
         hear_on(later, &mut begun, self.deadline);
@@ -158,26 +210,14 @@ impl Calm<'_> {
         left
     }
 
-    /// A write that has its dot and is in the log of this node.
-    async fn begun(&self, write: Minting<'_>, level: Level) -> Result<Begun, RequestError> {
-        let Minting { place, order, minting, .. } = write;
-        let told = timeout_at(self.deadline, minting?).await;
-        // Whether it will be minted is not known.
-        let told = told.map_err(|_| RequestError::mismatch(true))?;
-        let Applied { out: minted, durable } = minted(told)?;
-        let enough = Self::wanted(place, level).unwrap_or(usize::MAX);
-        let (durable, said) = (Some(durable), Vec::new());
-        Ok(Begun { order, minted, durable, enough, said, answers: None })
-    }
-
     /// Has the other owners store the writes. Takes away and tells of those that enough have stored, until all have or
     /// nothing more is to be heard soon. Gives back what brings later answers.
     async fn count(
         &self,
         places: &[&Place],
-        begun: &mut [Option<Begun>],
+        begun: &mut [Option<Box<Begun>>],
         durability: Durability,
-        tell: &mut impl FnMut(usize, Result<Begun, RequestError>),
+        tell: &mut impl FnMut(usize, Result<Box<Begun>, RequestError>),
     ) -> mpsc::UnboundedReceiver<Answer> {
         let mut said = self.send(places, begun, durability);
         let durable: Vec<_> = begun.iter_mut().map(|one| one.as_mut()?.durable.take()).collect();
@@ -219,16 +259,17 @@ impl Calm<'_> {
     fn send(
         &self,
         places: &[&Place],
-        begun: &[Option<Begun>],
+        begun: &[Option<Box<Begun>>],
         durability: Durability,
     ) -> mpsc::UnboundedReceiver<Answer> {
         let (sender, receiver) = mpsc::unbounded_channel();
         let mut frames: BTreeMap<NodeId, Parcel> = BTreeMap::new();
+        let room = || (Vec::with_capacity(places.len()), Vec::with_capacity(places.len()));
         for (at, (place, begun)) in places.iter().zip(begun).enumerate() {
             let Some(begun) = begun.as_ref().filter(|_| !place.others.is_empty()) else { continue };
             let delta = Bytes::from(begun.minted.delta.encode());
             for node in &place.others {
-                let (which, sets) = frames.entry(*node).or_default();
+                let (which, sets) = frames.entry(*node).or_insert_with(room);
                 which.push(at);
                 sets.push((place.key.clone(), delta.clone()));
             }
@@ -250,7 +291,7 @@ impl Calm<'_> {
     pub async fn finish(
         &self,
         place: &Place,
-        begun: Begun,
+        begun: Box<Begun>,
         asked: Asked,
     ) -> Result<Written, RequestError> {
         let stored = begun.stored().count() as u32;
@@ -277,7 +318,7 @@ impl Calm<'_> {
 /// Has the writes that too few have stored hear what is still said of them.
 fn hear_on(
     mut later: mpsc::UnboundedReceiver<Answer>,
-    begun: &mut [Option<Begun>],
+    begun: &mut [Option<Box<Begun>>],
     deadline: Instant,
 ) {
     let mut askers: BTreeMap<usize, Asker<Stored>> = BTreeMap::new();
@@ -311,19 +352,21 @@ pub(in crate::coordinator) async fn write(
     asked: Asked,
 ) -> Result<Written, RequestError> {
     if let Some((calm, place)) = Calm::alone(this, plan, asked.deadline) {
-        let done = calm.write_together(place.clone(), order.clone(), asked);
+        let done = calm.write_together(&place, order.clone(), asked);
         match timeout_at(asked.deadline, done).await {
             Ok(Ok(Outcome::Done(outcome))) => {
                 return outcome.map(|begun| begun.written(asked.durability));
             }
-            Ok(Ok(Outcome::Left(Some(begun)))) => return calm.finish(&place, begun, asked).await,
+            Ok(Ok(Outcome::Left(Some(begun)))) => {
+                return Box::pin(calm.finish(&place, begun, asked)).await;
+            }
             // Nothing was stored.
             Ok(Ok(Outcome::Left(None))) => {}
             Ok(Err(_)) => return Err(RequestError::mismatch(true)),
             Err(_) => return Err(RequestError::late(&plan.tally(asked.level)?, true)),
         }
     }
-    write::write(this, plan, order, asked).await
+    Box::pin(write::write(this, plan, order, asked)).await
 }
 
 /// What became of each write in the log of this node.
@@ -392,6 +435,6 @@ impl Coordinate {
                 said.into()
             }
         });
-        told.collect().await
+        Box::pin(told.collect()).await
     }
 }

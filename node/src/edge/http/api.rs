@@ -140,6 +140,7 @@ impl<C: Coordinator + 'static> Api<C> {
         let page = self.access.check_page(&head.method, &head.headers, origins, remote);
         let route = page.map_err(Problem::from);
         let route = route.and_then(|()| path::route(&head.method, head.uri.path()));
+        // What is seldom asked for is boxed: its future would make that of every request as large.
         let (operation, answer) = match route {
             Ok(Route::Key { bucket, key, action }) => {
                 let operation = match action {
@@ -147,12 +148,14 @@ impl<C: Coordinator + 'static> Api<C> {
                     Action::Put => Operation::Put,
                     Action::Delete => Operation::Delete,
                 };
-                (operation, self.key((head, body), (bucket, key), action, remote).await)
+                (operation, self.key((&head, body), (bucket, key), action, remote).await)
             }
             Ok(Route::Name) => (Operation::Other, Ok(name())),
             Ok(Route::Description) => (Operation::Other, Ok(json_text(DESCRIPTION))),
-            Ok(Route::List { bucket }) => (Operation::List, self.list(&head, bucket, remote).await),
-            Ok(Route::Batch) => (Operation::Batch, self.batch(&head, body, remote).await),
+            Ok(Route::List { bucket }) => {
+                (Operation::List, Box::pin(self.list(&head, bucket, remote)).await)
+            }
+            Ok(Route::Batch) => (Operation::Batch, Box::pin(self.batch(&head, body, remote)).await),
             Ok(Route::Buckets) => {
                 let shows = |bucket: &BucketName| {
                     self.access.shows(shown(&head.headers), remote, bucket.as_bytes())
@@ -166,7 +169,7 @@ impl<C: Coordinator + 'static> Api<C> {
                 (Operation::Bucket, may.map_err(Problem::from).and_then(|()| get()))
             }
             Ok(Route::Bucket { bucket, change: true }) => {
-                (Operation::Bucket, self.set(head, body, bucket, remote).await)
+                (Operation::Bucket, Box::pin(self.set(head, body, bucket, remote)).await)
             }
             Err(problem) => (Operation::Other, Err(problem)),
         };
@@ -210,7 +213,7 @@ impl<C: Coordinator + 'static> Api<C> {
 
     async fn key<B>(
         &self,
-        (head, body): (Parts, B),
+        (head, body): (&Parts, B),
         (bucket, key): (Bytes, Bytes),
         action: Action,
         remote: &Remote,
@@ -319,7 +322,7 @@ impl<C: Coordinator + 'static> Api<C> {
         self.gate.may_tell()?;
         let _permit = self.gate.enter(ONE)?;
         let outcome = self.look(&request, false).await?;
-        if get::view(&outcome).groups.len() > 1 {
+        if outcome.set.siblings().len() > 1 && get::view(&outcome).groups.len() > 1 {
             self.stats.conflicts_shown.fetch_add(1, Relaxed);
         }
         Ok(get::answer(&outcome, &wishes))
@@ -400,7 +403,7 @@ impl<C: Coordinator + 'static> Api<C> {
         if conditions.is_empty() {
             return Ok(token);
         }
-        let outcome = self.look(request, true).await?;
+        let outcome = Box::pin(self.look(request, true)).await?;
         let tag = get::view(&outcome).etag().map(|etag| etag.to_string());
         let failed = match conditions.judge(tag.as_deref()) {
             Verdict::Hold => return Ok(token.or(outcome.token)),

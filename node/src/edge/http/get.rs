@@ -22,6 +22,8 @@ use super::problem::{Code, Problem};
 use crate::coordinator::{GetOutcome, Showing};
 use kvasir_core::date::{http_date, rfc3339};
 
+/// So many has the answer with one value.
+const HEADERS: usize = 12;
 const OCTETS: &str = "application/octet-stream";
 /// What the tag of a list has behind that of its siblings: each form has one of its own.
 const JSON: &str = "-json";
@@ -145,7 +147,7 @@ fn life(group: &Group<'_>, now_ms: u64) -> Option<String> {
 /// Says by which tag a client may ask whether what it read is still so.
 pub fn put_tag(headers: &mut HeaderMap, tag: Option<&str>) {
     if let Some(tag) = tag
-        && let Ok(value) = HeaderValue::try_from(format!("\"{tag}\""))
+        && let Ok(value) = HeaderValue::try_from(["\"", tag, "\""].concat())
     {
         headers.insert(ETAG, value);
     }
@@ -161,6 +163,7 @@ fn raw(group: &Group<'_>) -> Answer {
     let (bytes, content_type) = parts(group);
     let content_type = content_type.and_then(|text| HeaderValue::from_str(text).ok());
     let mut answer = Response::new(Content::from(bytes));
+    answer.headers_mut().reserve(HEADERS);
     let fallback = HeaderValue::from_static(OCTETS);
     answer.headers_mut().insert(CONTENT_TYPE, content_type.unwrap_or(fallback));
     answer

@@ -87,7 +87,7 @@ pub struct Server<H> {
     handler: Rc<H>,
     limits: HttpLimits,
     stats: Arc<HttpStats>,
-    wall_ms: Rc<dyn Fn() -> u64>,
+    dates: Rc<Dates>,
     unread: Arc<AtomicU64>,
 }
 
@@ -100,7 +100,8 @@ impl<H: Handler> Server<H> {
         wall_ms: Rc<dyn Fn() -> u64>,
     ) -> Self {
         let unread = handler.unread();
-        Self { handler, limits, stats, wall_ms, unread }
+        let dates = Rc::new(Dates { wall_ms, last: RefCell::default() });
+        Self { handler, limits, stats, dates, unread }
     }
 
     /// Serves until `drain` turns true (or its sender is gone), then waits up to `grace` for the
@@ -234,7 +235,7 @@ impl<H: Handler> Server<H> {
         shared: Rc<Shared>,
     ) -> Pin<Box<dyn Future<Output = Result<Answer, Infallible>>>> {
         let handler = self.handler.clone();
-        let wall_ms = self.wall_ms.clone();
+        let dates = self.dates.clone();
         let fault = shared.fault.get().filter(|_| request.uri().path() == FAULT_TARGET);
         if let Some(fault) = fault {
             self.note_fault(fault);
@@ -262,7 +263,7 @@ impl<H: Handler> Server<H> {
             if let Some(code) = answer.extensions_mut().remove::<Code>() {
                 stats.problem(code);
             }
-            if let Ok(date) = HeaderValue::try_from(http_date(wall_ms())) {
+            if let Some(date) = dates.now() {
                 answer.headers_mut().insert(DATE, date);
             }
             // What nobody read of a body, the parser skips where it has it already and in one piece; else it ends
@@ -296,6 +297,22 @@ impl<H: Handler> Server<H> {
             self.stats.timeouts.fetch_add(1, Relaxed);
         }
         tracing::debug!(%error, "connection ended");
+    }
+}
+
+/// The `Date` of answers, put into words once a second.
+struct Dates {
+    wall_ms: Rc<dyn Fn() -> u64>,
+    last: RefCell<Option<(u64, HeaderValue)>>,
+}
+
+impl Dates {
+    fn now(&self) -> Option<HeaderValue> {
+        let (second, mut last) = ((self.wall_ms)() / 1_000, self.last.borrow_mut());
+        if last.as_ref().is_none_or(|(then, _)| *then != second) {
+            *last = Some((second, http_date(second * 1_000).try_into().ok()?));
+        }
+        last.as_ref().map(|(_, date)| date.clone())
     }
 }
 

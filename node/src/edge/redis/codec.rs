@@ -3,6 +3,8 @@
 //! An argument is taken out of what was read as it stands there, without a copy. Whatever a client claims to send is
 //! held against the bounds before room is made for it.
 
+use std::fmt::Write as _;
+
 use bytes::{Buf, Bytes, BytesMut};
 
 /// Most arguments of a command.
@@ -74,9 +76,9 @@ impl Reader {
                         }
                         continue;
                     }
-                    Some(_) => match line(input)? {
+                    Some(_) => match line(input, words)? {
                         None => return Ok(None),
-                        Some(line) => match words(&line)? {
+                        Some(words) => match words {
                             words if words.is_empty() => continue,
                             // A page in a browser can send such lines, with commands in the body behind them.
                             words if is_http(&words[0]) => {
@@ -145,11 +147,10 @@ impl Reader {
 
     /// The number behind the mark that a line begins with.
     fn number(&self, input: &mut BytesMut, why: &str) -> Result<Option<i64>, Fault> {
-        let Some(line) = line(input)? else { return Ok(None) };
-        match std::str::from_utf8(&line[1..]).ok().and_then(|text| text.parse().ok()) {
-            Some(number) => Ok(Some(number)),
-            None => fault(why),
-        }
+        line(input, |line| {
+            let number = std::str::from_utf8(&line[1..]).ok().and_then(|text| text.parse().ok());
+            number.map_or_else(|| fault(why), Ok)
+        })
     }
 }
 
@@ -157,8 +158,11 @@ fn is_http(word: &[u8]) -> bool {
     [&b"post"[..], b"host:"].iter().any(|one| word.eq_ignore_ascii_case(one))
 }
 
-/// A line without its end.
-fn line(input: &mut BytesMut) -> Result<Option<BytesMut>, Fault> {
+/// Takes a line away, and gives what is read of it without its end.
+fn line<T>(
+    input: &mut BytesMut,
+    read: impl FnOnce(&[u8]) -> Result<T, Fault>,
+) -> Result<Option<T>, Fault> {
     let Some(end) = input.iter().take(LINE_MAX_BYTES).position(|byte| *byte == b'\n') else {
         return if input.len() < LINE_MAX_BYTES {
             Ok(None)
@@ -166,12 +170,10 @@ fn line(input: &mut BytesMut) -> Result<Option<BytesMut>, Fault> {
             fault("too big inline request")
         };
     };
-    let mut line = input.split_to(end + 1);
-    line.truncate(end);
-    if line.ends_with(b"\r") {
-        line.truncate(end - 1);
-    }
-    Ok(Some(line))
+    let line = &input[..end];
+    let read = read(line.strip_suffix(b"\r").unwrap_or(line));
+    input.advance(end + 1);
+    read.map(Some)
 }
 
 /// The words of a line; quotes hold spaces together, and between double ones a backslash stands for what follows.
@@ -276,10 +278,13 @@ impl Answer {
     /// Appends it in the version of the protocol that the client speaks.
     pub fn write(&self, out: &mut BytesMut, resp3: bool) {
         let mut mark = |mark: char, number: &dyn std::fmt::Display| {
-            out.extend_from_slice(format!("{mark}{number}\r\n").as_bytes());
+            // The buffer grows as it must.
+            let _ = write!(out, "{mark}{number}\r\n");
         };
         match self {
-            Self::Word(word) => mark('+', word),
+            Self::Word(word) => {
+                ["+", word, "\r\n"].iter().for_each(|part| out.extend_from_slice(part.as_bytes()))
+            }
             // A line ends where it ends.
             Self::Error(what) => mark('-', &what.replace(['\r', '\n'], " ")),
             Self::Number(number) => mark(':', number),

@@ -8,7 +8,7 @@
 //! memory meant for them, the value is dropped and its command refused: a batch takes no more than single requests do.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -18,12 +18,12 @@ use tokio::time::Instant;
 
 use super::codec::Answer;
 use super::keys::Planned;
-use crate::coordinator::{Caller, Coordinator, KeysRequest, RequestError};
+use crate::coordinator::{Caller, Coordinator, Few, KeysRequest, RequestError};
 use crate::edge::gate::Gate;
 use crate::pressure::{Permit, Unread};
 
-/// Keys after which a batch begins without waiting for more.
-const KEYS_MAX: usize = 512;
+/// Keys after which a batch begins without waiting for more: all that it works on still fits into the cache of a core.
+const KEYS_MAX: usize = 128;
 
 /// The batches of one worker that have not begun, by bucket.
 pub struct Gather<C> {
@@ -34,8 +34,12 @@ pub struct Gather<C> {
 
 #[derive(Default)]
 struct Batch {
-    /// What is to be done with each key, and which steps of which commands that is.
-    keys: BTreeMap<Bytes, (Vec<Step>, Vec<Origin>)>,
+    /// What is to be done with each key, in the order in which they came.
+    keys: Vec<(Bytes, Few<Step>)>,
+    /// For each key, which steps of which commands that is.
+    origins: Vec<Few<Origin>>,
+    /// Where a key stands in both.
+    places: HashMap<Bytes, usize>,
     clients: Vec<Client>,
 }
 
@@ -60,9 +64,9 @@ struct Client {
 type Reply = (oneshot::Sender<Vec<Answer>>, Permit);
 
 struct Command {
-    answer: Box<dyn FnOnce(Vec<Told>) -> Answer>,
+    answer: Box<dyn FnOnce(Few<Told>) -> Answer>,
     writes: bool,
-    told: Vec<Option<Told>>,
+    told: Few<Option<Told>>,
     failed: Option<Answer>,
 }
 
@@ -116,9 +120,7 @@ impl<C: Coordinator + 'static> Gather<C> {
     }
 
     async fn work(self: Rc<Self>, bucket: Bytes, batch: Batch, deadline: Instant) {
-        let Batch { keys, clients } = batch;
-        let (origins, keys): (Vec<_>, Vec<_>) =
-            keys.into_iter().map(|(key, (steps, origins))| (origins, (key, steps))).unzip();
+        let Batch { keys, origins, clients, .. } = batch;
         let clients = RefCell::new(clients);
         let request = KeysRequest { caller: Caller::Nobody, bucket, keys, deadline };
         let tell = |at: usize, outcome| {
@@ -131,12 +133,25 @@ impl<C: Coordinator + 'static> Gather<C> {
 impl Batch {
     fn add(&mut self, commands: Vec<Planned>, mut sender: Client) {
         let client = self.clients.len();
+        sender.commands.reserve_exact(commands.len());
+        if client == 1 {
+            // Where a second client comes in one turn, many do.
+            let more = KEYS_MAX.min(32 * commands.len());
+            self.keys.reserve(more);
+            self.origins.reserve(more);
+            self.places.reserve(more);
+        }
         for (command, Planned { steps, answer }) in commands.into_iter().enumerate() {
             let writes = steps.iter().any(|(_, step)| !step.what.looks());
-            let told = vec![None; steps.len()];
+            let told = steps.iter().map(|_| None).collect();
             sender.commands.push(Command { answer, writes, told, failed: None });
             for (number, (key, step)) in steps.into_iter().enumerate() {
-                let (steps, origins) = self.keys.entry(key).or_default();
+                let at = *self.places.entry(key).or_insert_with_key(|key| {
+                    self.keys.push((key.clone(), Few::new()));
+                    self.origins.push(Few::new());
+                    self.keys.len() - 1
+                });
+                let (steps, origins) = (&mut self.keys[at].1, &mut self.origins[at]);
                 sender.open += usize::from(origins.last().is_none_or(|last| last.client != client));
                 steps.push(step);
                 origins.push(Origin { client, command, step: number });
@@ -151,10 +166,10 @@ impl Batch {
 fn told(
     clients: &mut [Client],
     origins: &[Origin],
-    outcome: Result<Vec<Told>, RequestError>,
+    outcome: Result<Few<Told>, RequestError>,
     gate: &Gate,
 ) {
-    let mut told = outcome.map(Vec::into_iter).map_err(Answer::from);
+    let mut told = outcome.map(Few::into_iter).map_err(Answer::from);
     for (number, origin) in origins.iter().enumerate() {
         let client = &mut clients[origin.client];
         let command = &mut client.commands[origin.command];
@@ -199,7 +214,7 @@ impl Client {
 
 impl Command {
     fn answer(self) -> Answer {
-        let told: Vec<Told> = self.told.into_iter().flatten().collect();
+        let told: Few<Told> = self.told.into_iter().flatten().collect();
         match self.failed {
             Some(failed) => partly(failed, self.writes && !told.is_empty()),
             None => (self.answer)(told),
@@ -254,10 +269,10 @@ mod tests {
         let mut batch = Batch::default();
         let commands = ["GET a", "GET b", "GETDEL c", "EXISTS d"].map(planned).into();
         batch.add(commands, Client::new(shown.clone(), (reply, permit)));
-        for (steps, origins) in batch.keys.values() {
+        for ((_, steps), origins) in batch.keys.iter().zip(&batch.origins) {
             let value = steps[0].shows.then(|| Bytes::from(vec![b'v'; 1_000]));
             let told = Told { present: true, value, done: true, length: 1_000, ..Told::default() };
-            super::told(&mut batch.clients, origins, Ok(vec![told]), &gate);
+            super::told(&mut batch.clients, origins, Ok([told].into()), &gate);
         }
         let answers = answers.try_recv().expect("all keys are done");
         let refused =

@@ -15,7 +15,7 @@ fn whole(key: &Bytes, answer: impl FnOnce(Told) -> Answer + 'static) -> Result<P
     let parts = |kind| What::Parts(kind, None);
     let steps = [What::Look, parts(Kind::Hash), parts(Kind::Set)];
     let steps = steps.map(|what| (key.clone(), Step { what, only: Only::Always, shows: true }));
-    planned(steps.into(), |told| {
+    planned(steps.into_iter().collect(), |told| {
         let held =
             told.into_iter().reduce(|one, other| if other.parts.is_empty() { one } else { other });
         held.filter(|told| told.present).map_or(Answer::Nothing, answer)

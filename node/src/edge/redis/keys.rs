@@ -4,13 +4,14 @@ use bytes::Bytes;
 use kvasir_core::version::{Kind, Only, Step, Told, Until, What, Wrong, number::integer as whole};
 
 use super::codec::Answer;
+use crate::coordinator::Few;
 
 /// A command that was understood.
 pub struct Planned {
     /// What it does, in order: a key each time.
-    pub steps: Vec<(Bytes, Step)>,
+    pub steps: Few<(Bytes, Step)>,
     /// The answer, of as many as there are steps.
-    pub answer: Box<dyn FnOnce(Vec<Told>) -> Answer>,
+    pub answer: Box<dyn FnOnce(Few<Told>) -> Answer>,
 }
 
 type Understood = Result<Planned, Answer>;
@@ -29,8 +30,8 @@ pub fn integer(text: &[u8]) -> Result<i64, Answer> {
 }
 
 pub(super) fn planned(
-    steps: Vec<(Bytes, Step)>,
-    answer: impl FnOnce(Vec<Told>) -> Answer + 'static,
+    steps: Few<(Bytes, Step)>,
+    answer: impl FnOnce(Few<Told>) -> Answer + 'static,
 ) -> Understood {
     Ok(Planned { steps, answer: Box::new(answer) })
 }
@@ -40,7 +41,7 @@ pub(super) fn one(
     (what, only, shows): (What, Only, bool),
     answer: impl FnOnce(Told) -> Answer + 'static,
 ) -> Understood {
-    let steps = vec![(key.clone(), Step { what, only, shows })];
+    let steps = Few::from([(key.clone(), Step { what, only, shows })]);
     planned(steps, |told| told.into_iter().next().map_or(Answer::Nothing, answer))
 }
 
@@ -120,7 +121,7 @@ pub fn exists(args: &[Bytes], _: u64) -> Understood {
     planned(args[1..].iter().map(|key| (key.clone(), step.clone())).collect(), present)
 }
 
-fn present(told: Vec<Told>) -> Answer {
+fn present(told: Few<Told>) -> Answer {
     Answer::Number(told.iter().filter(|told| told.present).count() as i64)
 }
 

@@ -139,22 +139,33 @@ impl<C: Coordinator + 'static> Port<C> {
     pub async fn run(
         &self,
         database: u8,
-        commands: Vec<Planned>,
+        mut commands: Vec<Planned>,
         shown: &Rc<Unread>,
     ) -> Vec<Answer> {
         let (bucket, permit) = match self.admit(database, &commands).await {
             Ok(admitted) => admitted,
             Err(answer) => return commands.iter().map(|_| answer.clone()).collect(),
         };
-        let refused: Vec<_> = commands.iter().map(|command| self.refused(command)).collect();
-        let possible = commands.into_iter().zip(&refused).filter(|(_, refused)| refused.is_none());
-        let possible = possible.map(|(command, _)| command).collect();
-        let within = (self.deadline(), shown);
-        let mut done = self.gather.run(&bucket, possible, permit, within).await.into_iter();
+        let (count, mut refused, mut number) = (commands.len(), Vec::new(), 0);
+        commands.retain(|command| {
+            let why = self.refused(command).map(|why| (number, why));
+            let is_possible = why.is_none();
+            refused.extend(why);
+            number += 1;
+            is_possible
+        });
+        let mut answers =
+            self.gather.run(&bucket, commands, permit, (self.deadline(), shown)).await;
         // Whoever worked on them is gone: nobody knows how far it came.
-        let lost = || Answer::from(RequestError::mismatch(true));
-        let answer = |refused: Option<Answer>| refused.or_else(|| done.next()).unwrap_or_else(lost);
-        refused.into_iter().map(answer).collect()
+        answers.resize_with(count - refused.len(), || RequestError::mismatch(true).into());
+        if refused.is_empty() {
+            return answers;
+        }
+        let (mut done, mut refused) = (answers.into_iter(), refused.into_iter().peekable());
+        let answer = |at| {
+            refused.next_if(|(number, _)| *number == at).map(|(_, why)| why).or_else(|| done.next())
+        };
+        (0..count).filter_map(answer).collect()
     }
 
     /// Takes commands on, if there is room for them.

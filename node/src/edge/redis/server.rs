@@ -1,6 +1,7 @@
 //! The connections of the port.
 
 use std::cell::Cell;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::codec::{Answer, Fault, READ_BYTES, Reader};
 use super::out::Out;
@@ -114,6 +115,7 @@ impl<C: Coordinator + 'static> Server<C> {
         let mut out = Out::new(self.port.gate.pressure().answers());
         // Memory for the command under way, and since when it is.
         let (mut held, mut begun) = (None, None);
+        let mut drained = pin!(async { drop(drain.wait_for(|draining| *draining).await) });
         loop {
             let (commands, fault) = next(&mut reader, &mut input);
             if !commands.is_empty() {
@@ -144,12 +146,19 @@ impl<C: Coordinator + 'static> Server<C> {
             let waits = input.is_empty() && !reader.is_amid();
             begun = if waits { None } else { begun.or_else(|| Some(Instant::now())) };
             let patience = self.limits.rest_timeout + slowest(reader.claimed());
-            let late = begun.unwrap_or_else(Instant::now) + patience;
-            let read = tokio::select! {
-                biased;
-                read = stream.read_buf(&mut input) => read,
-                _ = drain.wait_for(|draining| *draining), if waits => return Ok(()),
-                () = sleep_until(late), if !waits => return Err("the rest of a command did not come"),
+            let read = match begun {
+                Some(begun) => timeout_at(begun + patience, stream.read_buf(&mut input))
+                    .await
+                    .map_err(|_| "the rest of a command did not come")?,
+                None => {
+                    // Else the end of the buffer would cut a pipeline in two.
+                    let _ = input.try_reclaim(READ_BYTES);
+                    tokio::select! {
+                        biased;
+                        read = stream.read_buf(&mut input) => read,
+                        () = &mut drained => return Ok(()),
+                    }
+                }
             };
             if read.map_err(|_| "it is gone")? == 0 {
                 return Ok(());

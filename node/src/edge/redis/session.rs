@@ -74,7 +74,7 @@ impl Session {
         commands: Vec<Vec<Bytes>>,
         out: &mut Out,
     ) {
-        let mut together = Vec::new();
+        let mut together = Vec::with_capacity(commands.len());
         for args in commands {
             let understood = self.understand(port, &args);
             match understood {

@@ -161,16 +161,20 @@ commands! {
     "unwatch" 1 "" NONE Run::Session;
 }
 
-static BY_NAME: LazyLock<BTreeMap<&'static [u8], &'static Command>> =
-    LazyLock::new(|| ALL_COMMANDS.iter().map(|one| (one.name.as_bytes(), one)).collect());
+static BY_NAME: LazyLock<BTreeMap<u128, &'static Command>> = LazyLock::new(|| {
+    let name = |one: &Command| packed(one.name.as_bytes()).expect("no name is that long");
+    ALL_COMMANDS.iter().map(|one| (name(one), one)).collect()
+});
+
+/// A name in small letters and its length as one number, which is compared in one step.
+fn packed(name: &[u8]) -> Option<u128> {
+    let with = |all: u128, letter: &u8| all << 8 | u128::from(letter.to_ascii_lowercase());
+    (name.len() < 16).then(|| name.iter().fold(name.len() as u128, with))
+}
 
 /// The command of this name, in whatever letters.
 pub fn find(name: &[u8]) -> Option<&'static Command> {
-    let mut small = [0; 16];
-    let small = small.get_mut(..name.len())?;
-    small.copy_from_slice(name);
-    small.make_ascii_lowercase();
-    BY_NAME.get(&*small).copied()
+    BY_NAME.get(&packed(name)?).copied()
 }
 
 #[cfg(test)]
@@ -198,6 +202,7 @@ mod tests {
                 keys.split(' ').filter(|k| !k.is_empty()).map(str::as_bytes).collect();
             assert_eq!(found, keys, "{line}");
         }
+        assert!(find(b"\0get").is_none() && find(b"\x03get").is_none() && find(b"").is_none());
         assert!(find(b"lpush").is_none() && find(&[b'a'; 40]).is_none());
         assert!(!find(b"get").unwrap().takes(3) && !find(b"del").unwrap().takes(1));
     }

@@ -64,7 +64,7 @@ impl Coordinator for Empty {
         let told = Told { done: true, ..Told::default() };
         async move {
             for (number, (_, steps)) in request.keys.iter().enumerate() {
-                tell(number, Ok(vec![told.clone(); steps.len()]));
+                tell(number, Ok(vec![told.clone(); steps.len()].into()));
             }
         }
         .boxed_local()

@@ -25,13 +25,15 @@ pub(super) struct Bucket {
     first: OnceLock<Box<Chunk>>,
 }
 
+/// All that a lookup of a key needs which is not here stands at the beginning.
 #[derive(Default)]
+#[repr(C)]
 struct Chunk {
     hashes: [AtomicU64; CHUNK_KEYS],
+    next: OnceLock<Next>,
     /// Places claimed; may count beyond the end.
     claimed: AtomicUsize,
     keys: [OnceLock<Key>; CHUNK_KEYS],
-    next: OnceLock<Next>,
 }
 
 /// What stands behind a full chunk.
@@ -159,6 +161,14 @@ impl Bucket {
                 }
             }
         }
+    }
+
+    /// Reads the hashes that a lookup begins with, and decides nothing by them.
+    pub(super) fn touch(&self) -> u64 {
+        self.first.get().map_or(0, |chunk| {
+            let ends = [0, CHUNK_KEYS - 1].map(|place| chunk.hashes[place].load(Ordering::Relaxed));
+            ends[0] ^ ends[1] ^ chunk.claimed.load(Ordering::Relaxed) as u64
+        })
     }
 
     pub(super) fn newest(&self, hash: u64, key: &[u8]) -> Option<Version> {

@@ -74,6 +74,12 @@ impl Store {
         self.engine.get(key)
     }
 
+    /// Says that these keys are about to be read or updated. Memory then brings what their lookups begin with for
+    /// many at once, where each would wait for its own. The disk is not asked.
+    pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a TableKey>) {
+        self.engine.prefetch(keys);
+    }
+
     /// Reads the key, calls `f` with what is stored, and applies the change it returns. Updates of
     /// one key run one after the other, each seeing the result of the one before; `f` runs on the
     /// calling thread or on one of the store's, must not block and must not call the store. The

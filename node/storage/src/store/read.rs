@@ -69,6 +69,11 @@ impl Engine {
         ticket
     }
 
+    pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a TableKey>) {
+        let state = self.state.load();
+        keys.for_each(|key| state.active.touch(key.hash()));
+    }
+
     /// The newest version of a key, `None` if finding it needs the disk. A key that was never
     /// stored has version 0 without a value.
     pub(super) fn look_now(&self, key: &TableKey) -> Result<Option<Version>, ReadError> {
