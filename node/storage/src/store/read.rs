@@ -30,7 +30,8 @@ pub struct Chunk {
 /// A frozen view of the whole store. Keeps memory and files alive: drop it soon.
 #[derive(Clone)]
 pub struct Snapshot {
-    state: Arc<State>,
+    /// There until it is dropped.
+    state: Option<Arc<State>>,
     sequence: u64,
     maintenance: Arc<dyn Maintenance>,
 }
@@ -38,8 +39,7 @@ pub struct Snapshot {
 impl Drop for Snapshot {
     /// The last who looks at a memtable gives its memory back, which takes milliseconds: not on a thread that serves.
     fn drop(&mut self) {
-        if Arc::strong_count(&self.state) == 1 {
-            let state = self.state.clone();
+        if let Some(state) = self.state.take().and_then(Arc::into_inner) {
             self.maintenance.submit(Lane::Read, Box::new(move || drop(state)));
         }
     }
@@ -122,7 +122,7 @@ impl Engine {
 
     pub(crate) fn snapshot_with<T>(&self, at_cut: impl FnOnce() -> T) -> (Snapshot, T) {
         let _gate = exclusive(&self.gate);
-        let (state, maintenance) = (self.state.load_full(), self.maintenance.clone());
+        let (state, maintenance) = (Some(self.state.load_full()), self.maintenance.clone());
         (Snapshot { state, sequence: self.log.last(), maintenance }, at_cut())
     }
 
@@ -190,14 +190,15 @@ impl Snapshot {
         max_bytes: usize,
         mode: ReadMode,
     ) -> Result<Chunk, ReadError> {
-        let frozen = self.state.frozen.iter().map(|frozen| &frozen.memtable);
-        let memtables = std::iter::once(&self.state.active).chain(frozen);
+        let state = self.state.as_ref().ok_or(ReadError::Abandoned)?;
+        let frozen = state.frozen.iter().map(|frozen| &frozen.memtable);
+        let memtables = std::iter::once(&state.active).chain(frozen);
         let mut runs: Vec<Run> = memtables
             .filter(|memtable| !memtable.is_empty())
             .map(|memtable| memory_run(memtable, from))
             .collect();
-        runs.extend(self.state.levels.runs(from.as_bytes(), to.map(TableKey::as_bytes), mode)?);
-        let ranges = &self.state.ranges;
+        runs.extend(state.levels.runs(from.as_bytes(), to.map(TableKey::as_bytes), mode)?);
+        let ranges = &state.ranges;
         let lost = ranges.lost().iter().find(|span| {
             let before = to.is_none_or(|to| span.from < to.encoded());
             before && span.to.as_ref().is_none_or(|to| to > from.encoded())
@@ -228,5 +229,40 @@ impl Snapshot {
         // The next piece begins in the lost range and says so.
         chunk.next = lost;
         Ok(chunk)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::maintenance::{Job, Manual};
+    use crate::{MemoryDisk, NoObserver, Store, StoreOptions};
+    use std::sync::Weak;
+    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+    /// A thread that is done with a job before whoever submitted it goes on.
+    struct Quick {
+        memtable: Weak<Memtable>,
+        freed_it: AtomicBool,
+    }
+
+    impl Maintenance for Quick {
+        fn submit(&self, _: Lane, job: Job) {
+            std::thread::spawn(job).join().unwrap();
+            self.freed_it.store(self.memtable.strong_count() == 0, Relaxed);
+        }
+    }
+
+    #[test]
+    fn who_drops_the_last_snapshot_of_a_memtable_does_not_free_it() {
+        let (options, disk) = (StoreOptions::new("/store"), Arc::new(MemoryDisk::default()));
+        let store = Store::open(options, disk, Manual::new(), Arc::new(NoObserver)).unwrap();
+        let memtable = Arc::downgrade(&store.engine.state.load().active);
+        let quick = Arc::new(Quick { memtable, freed_it: AtomicBool::new(false) });
+        let mut snapshot = store.snapshot();
+        snapshot.maintenance = quick.clone();
+        store.engine.change_state(|state| state.active = Memtable::new(1));
+        drop(snapshot);
+        assert!(quick.freed_it.load(Relaxed));
     }
 }
