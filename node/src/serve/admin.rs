@@ -1,7 +1,7 @@
 //! The admin port of a node: binds it, reads the bearer token, and serves on the control thread.
 //!
-//! The token file is read again every few seconds, since a Secret changes under the running pod. A
-//! file that cannot be read, or is empty, leaves the last token in force. So is the access file ([`access_file`]).
+//! The token file is read again every few seconds, since a Secret changes under the running pod; so is the access file
+//! ([`access_file`]). An empty file revokes the token. One that cannot be read leaves the last token in force.
 
 use std::future::pending;
 use std::path::{Path, PathBuf};
@@ -84,7 +84,7 @@ pub fn bind(
 
 /// Puts a changed token in force, for ever.
 async fn follow(path: PathBuf, access: &Access) {
-    let mut told = false;
+    let (mut told, mut was_empty) = (false, false);
     loop {
         tokio::time::sleep(TOKEN_EVERY).await;
         let file = path.clone();
@@ -94,6 +94,10 @@ async fn follow(path: PathBuf, access: &Access) {
                 if access.proofs().replace_admin_token(&token) {
                     tracing::info!(path = %path.display(), "the admin token changed");
                 }
+                if token.is_empty() && !was_empty {
+                    tracing::warn!(path = %path.display(), "the file is empty: no admin token is taken");
+                }
+                was_empty = token.is_empty();
                 None
             }
             Ok(Err(error)) => Some(error.to_string()),
@@ -113,8 +117,5 @@ fn token(path: &Path) -> Result<String, StartError> {
         return Err(unreadable(format!("{} bytes are no token", about.len())));
     }
     let text = std::fs::read_to_string(path).map_err(|e| unreadable(e.to_string()))?;
-    match text.trim() {
-        "" => Err(unreadable("the file is empty".to_string())),
-        token => Ok(token.to_string()),
-    }
+    Ok(text.trim().to_string())
 }

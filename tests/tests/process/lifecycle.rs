@@ -180,12 +180,17 @@ fn a_token_that_changes_on_disk_is_in_force_without_a_restart() {
         std::fs::rename(&next, &file).expect("renamed");
         until("the second token", async || (read(Some("second")).await == 200).then_some(())).await;
         assert_eq!(read(Some("first")).await, 403);
-        // Nothing in the file is no token: the last one stays.
-        std::fs::write(&file, " \n").expect("written");
+        std::fs::remove_file(&file).expect("removed");
         until("a warning", async || {
             cluster.log(0).contains("the last admin token stays in force").then_some(())
         })
         .await;
         assert_eq!((read(Some("second")).await, read(Some("")).await), (200, 403));
+        std::fs::write(&file, " \n").expect("written");
+        until("the end of the token", async || (read(Some("second")).await == 403).then_some(()))
+            .await;
+        assert_eq!((read(None).await, read(Some("")).await), (401, 403));
+        cluster.kill(0);
+        cluster.restart(0).await;
     });
 }

@@ -67,14 +67,11 @@ impl Proofs {
         self.rules.is_none()
     }
 
-    /// Takes this admin token from now on, without surrounding blanks; an empty one changes nothing. True when it is
+    /// Takes this admin token from now on, without surrounding blanks; after an empty one there is none. True when it is
     /// another than before.
     pub fn replace_admin_token(&self, token: &str) -> bool {
         let token = token.trim();
-        if token.is_empty() {
-            return false;
-        }
-        let hash = Some(Sha256::digest(token).into());
+        let hash = (!token.is_empty()).then(|| Sha256::digest(token).into());
         let mut held = self.admin_hash.lock().unwrap_or_else(PoisonError::into_inner);
         let changed = std::mem::replace(&mut *held, hash) != hash;
         self.number.fetch_add(u64::from(changed), Ordering::Release);

@@ -58,14 +58,16 @@ fn whoever_guesses_is_counted_and_slowed_down() {
 }
 
 #[test]
-fn a_token_is_replaced_for_all_listeners_and_never_by_nothing() {
+fn a_token_is_replaced_and_revoked_for_all_listeners() {
     let access = node(true, "old").on(Port::Admin, ALL);
     let (other, proofs) = (access.on(Port::Http, ALL), access.proofs());
-    assert!(!proofs.replace_admin_token(" \n") && !proofs.replace_admin_token("old\n"));
+    assert!(!proofs.replace_admin_token("old\n"));
     assert_eq!(ask(&other, &["Bearer old"]), Ok(Proof::AdminToken));
     assert!(proofs.replace_admin_token("new\n"));
     assert_eq!(ask(&other, &["Bearer new"]), Ok(Proof::AdminToken));
     assert_eq!(ask(&other, &["Bearer old"]), Err(Reason::TokenRefused));
+    assert!(proofs.replace_admin_token(" \n"));
+    assert_eq!(ask(&other, &["Bearer new"]), Err(Reason::TokenRefused));
     let here = access.on(Port::Http, HERE);
     assert_eq!(ask(&here, &[]), Ok(Proof::Loopback), "another one, on loopback");
 }
