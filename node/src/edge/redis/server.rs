@@ -103,7 +103,7 @@ impl<C: Coordinator + 'static> Server<C> {
     }
 
     /// Reads what there is, answers all of it, and reads on: a client that does not take its answers is not read.
-    async fn talk<S: AsyncRead + AsyncWrite + Unpin>(
+    pub(super) async fn talk<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: &mut S,
         (id, remote): (u64, Rc<Remote>),
@@ -172,7 +172,12 @@ impl<C: Coordinator + 'static> Server<C> {
         out: &mut Out,
     ) -> Result<(), &'static str> {
         let patience = self.limits.write_timeout + slowest(out.bytes().len());
-        let written = timeout(patience, stream.write_all(out.bytes())).await;
+        let writing = async {
+            stream.write_all(out.bytes()).await?;
+            // An encrypted connection keeps back what the socket had no room for.
+            stream.flush().await
+        };
+        let written = timeout(patience, writing).await;
         out.clear();
         written.map_err(|_| "its answers were not read in time")?.map_err(|_| "it is gone")
     }

@@ -1,4 +1,4 @@
-//! Who may send which command, on connections of a port that stores nothing.
+//! Who may send which command, and how answers leave, on connections of a port that stores nothing.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -15,7 +15,8 @@ use kvasir_core::id::NodeId;
 use kvasir_core::merkle::Node;
 use kvasir_core::ring::{BucketName, SettingsChange};
 use kvasir_core::version::Told;
-use tokio::sync::Mutex;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter};
+use tokio::sync::{Mutex, watch};
 use tokio::task::LocalSet;
 use tokio::time::Instant;
 
@@ -23,6 +24,7 @@ use super::gather::Gather;
 use super::info::About;
 use super::out::Out;
 use super::run::Port;
+use super::server::{Limits, Server};
 use super::session::Session;
 use crate::coordinator::{
     Coordinator, DeleteOutcome, DeleteRequest, GetOutcome, GetRequest, KeysRequest, ListPage,
@@ -267,5 +269,23 @@ fn a_revoked_token_ends_and_a_certificate_needs_none() {
         talk.session = Session::new(3, Remote::at("10.0.0.1:7"));
         let exposed = talk.say("AUTH kv1.shop.new").await;
         assert!(exposed.starts_with("-WRONGPASS") && exposed.contains("new token"), "{exposed}");
+    });
+}
+
+#[test]
+fn answers_leave_in_order_also_where_the_connection_keeps_bytes_back() {
+    run(async {
+        let patience = Duration::from_secs(5);
+        let limits = Limits { connections_max: 1, write_timeout: patience, rest_timeout: patience };
+        let (server, (_open, drain)) = (Server::new(port(None), limits), watch::channel(false));
+        let (mut client, stream) = tokio::io::duplex(1 << 10);
+        tokio::task::spawn_local(async move {
+            server.talk(&mut BufWriter::new(stream), (1, Rc::default()), drain).await
+        });
+        client.write_all(b"SET b 1\r\nGET ''\r\nGET a\r\n").await.unwrap();
+        let expected = "+OK\r\n-ERR a key has 1 to 4096 bytes\r\n$-1\r\n";
+        let mut said = vec![0; expected.len()];
+        tokio::time::timeout(patience, client.read_exact(&mut said)).await.unwrap().unwrap();
+        assert_eq!(String::from_utf8_lossy(&said), expected);
     });
 }
