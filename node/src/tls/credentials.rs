@@ -11,6 +11,7 @@ use kvasir_certificates::Certificate;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ServerSessionMemoryCache, WebPkiClientVerifier};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
@@ -25,6 +26,8 @@ const SESSIONS: usize = 16_384;
 pub struct Credentials {
     /// For clients, who may show a certificate.
     pub clients: Arc<ServerConfig>,
+    /// Judges what they show.
+    pub verifier: Arc<dyn ClientCertVerifier>,
     /// Between nodes; none where the certificate names no cluster.
     pub peers: Option<Peers>,
     /// Until when this node's certificate is good, in Unix seconds.
@@ -74,8 +77,13 @@ impl Credentials {
             let (authorities, provider) = (roots.clone(), provider.clone());
             shown.to_peers(SameCluster { authorities, name, strict, provider }, now)
         });
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone())
+            .allow_unauthenticated()
+            .build()
+            .map_err(|error| TlsError::of(&own_path, error))?;
         Ok(Self {
-            clients: shown.to_clients(roots)?,
+            clients: shown.to_clients(verifier.clone())?,
+            verifier,
             peers: peers.transpose()?,
             expires: unix(own.not_after),
             authority_expires: first_end,
@@ -102,11 +110,10 @@ impl Shown<'_> {
         }
     }
 
-    fn to_clients(&self, roots: Arc<RootCertStore>) -> Result<Arc<ServerConfig>, TlsError> {
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots, self.provider.clone())
-            .allow_unauthenticated()
-            .build()
-            .map_err(|error| TlsError::of(self.path, error))?;
+    fn to_clients(
+        &self,
+        verifier: Arc<dyn ClientCertVerifier>,
+    ) -> Result<Arc<ServerConfig>, TlsError> {
         let mut config = ServerConfig::builder_with_provider(self.provider.clone())
             .with_safe_default_protocol_versions()
             .map_err(|error| self.wrong(error))?

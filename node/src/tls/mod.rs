@@ -208,6 +208,17 @@ impl Tls {
         peers.judge.judge(first, between, UnixTime::now()).is_ok()
     }
 
+    /// Whether a port would now let somebody in who encrypts and shows this chain of certificates, or none.
+    fn takes(&self, port: Port, chain: &[CertificateDer<'_>]) -> bool {
+        if port == Port::Peers {
+            return self.level(port) != TlsLevel::Require || self.proves(chain);
+        }
+        let verifier = &self.now.load().credentials.verifier;
+        chain.split_first().is_none_or(|(first, between)| {
+            verifier.verify_client_cert(first, between, UnixTime::now()).is_ok()
+        })
+    }
+
     /// Talks encrypted to another node over a fresh connection. The caller sets the deadline.
     ///
     /// # Errors

@@ -7,6 +7,7 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
 use kvasir_certificates::Certificate;
@@ -30,6 +31,8 @@ pub struct Accepted {
     state: State,
     /// Whether it is among the plain ones that are counted.
     counted: bool,
+    /// By which reading of the files it was judged last.
+    judged: u64,
 }
 
 enum State {
@@ -63,7 +66,8 @@ impl Accepted {
     /// One of which nothing was read yet.
     pub fn new(tls: Arc<Tls>, port: Port, stream: TcpStream, remote: Rc<Remote>) -> Self {
         remote.good_under(&tls.readings);
-        Self { tls, port, remote, state: State::Silent(stream), counted: false }
+        let judged = tls.readings.load(Relaxed);
+        Self { tls, port, remote, state: State::Silent(stream), counted: false, judged }
     }
 
     fn count_as_plain(&mut self) {
@@ -137,6 +141,35 @@ impl Accepted {
         };
     }
 
+    /// If the files have changed, ends a connection that would not be let in any more. Else whoever came in while the port
+    /// was open to all, or by an authority that was given up, could stay for good. Those of HTTP end with their next answer.
+    fn judge_again(&mut self) {
+        let reading = self.tls.readings.load(Relaxed);
+        let is_judged = std::mem::replace(&mut self.judged, reading) == reading;
+        if is_judged || matches!(self.port, Port::Http | Port::Admin) {
+            return;
+        }
+        let is_taken = |stream: &TlsStream<TcpStream>| {
+            self.tls.takes(self.port, stream.get_ref().1.peer_certificates().unwrap_or_default())
+        };
+        self.state = match std::mem::replace(&mut self.state, State::Ended) {
+            State::Plain(stream) if self.tls.level(self.port) == TlsLevel::Require => {
+                self.tls.figures.accepted(self.port, End::Plain);
+                State::Refusing(stream, refusal(self.port))
+            }
+            State::Encrypted(stream) if !is_taken(&stream) => {
+                let (port, from) = (self.port.name(), &self.remote.address);
+                tracing::info!(
+                    port,
+                    from,
+                    "a connection ends: its certificate is believed no more"
+                );
+                State::Ended
+            }
+            state => state,
+        };
+    }
+
     fn shaken(&mut self, stream: TlsStream<TcpStream>) {
         self.tls.figures.accepted(self.port, End::Good);
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
@@ -184,6 +217,8 @@ impl AsyncRead for Accepted {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        ready!(self.poll_settled(cx))?;
+        self.judge_again();
         pass!(self, cx, stream => stream.poll_read(cx, buffer))
     }
 }

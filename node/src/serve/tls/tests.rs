@@ -234,3 +234,45 @@ fn a_start_with_useless_certificates_says_what_helps() {
     std::fs::write(dir.path().join("ca.crt"), "nothing").unwrap();
     assert!(error(TlsLevel::Prefer).contains("ca.crt"));
 }
+
+/// Both ends of a connection over which a word has come.
+async fn connected(from: &TcpNet, to: &Side, port: Port) -> (BoxedStream, BoxedStream) {
+    let mut listener = to.net.listen("127.0.0.1:0", port).unwrap();
+    let address = listener.address();
+    let dials = async {
+        let mut stream = from.dial(&address).await.unwrap();
+        stream.write_all(b"K").await.unwrap();
+        stream
+    };
+    let accepts = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        stream.read_u8().await.unwrap();
+        stream
+    };
+    tokio::join!(dials, accepts)
+}
+
+async fn is_heard((mut asks, mut hears): (BoxedStream, BoxedStream)) -> bool {
+    asks.write_all(b"K").await.unwrap();
+    asks.shutdown().await.unwrap();
+    hears.read_u8().await.is_ok()
+}
+
+#[tokio::test]
+async fn who_would_not_be_let_in_any_more_does_not_stay() {
+    for port in [Port::Peers, Port::Redis] {
+        let (old, new) = (authority(), authority());
+        let [ours, other] = [(); 2].map(|()| side(&old, "demo", TlsLevel::Prefer));
+        let plain = connected(&TcpNet::default(), &ours, port).await;
+        let first = connected(&other.net, &ours, port).await;
+        let second = connected(&other.net, &ours, port).await;
+        write(ours.dir.path(), &node(&new, "demo"), &[&old, &new]);
+        std::fs::write(ours.dir.path().join("levels"), "peers: require\nredis: require\n").unwrap();
+        assert!(ours.tls.look_again(now()).unwrap());
+        assert!(!is_heard(plain).await, "{port:?}: plain, where nobody may be");
+        assert!(is_heard(first).await, "{port:?}: its authority is still believed");
+        write(ours.dir.path(), &node(&new, "demo"), &[&new]);
+        assert!(ours.tls.look_again(now()).unwrap());
+        assert!(!is_heard(second).await, "{port:?}: its authority was given up");
+    }
+}
