@@ -1,6 +1,6 @@
 //! `kvasir config` and the arguments from which `kvasir serve` makes its configuration.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 
@@ -92,6 +92,7 @@ pub fn run(word: &ConfigWord) -> Result<Exit, Failure> {
             let file = check.named.clone().or_else(|| check.sources.file.clone());
             let sources = Sources { file, settings: check.sources.settings.clone() };
             let config = sources.load()?;
+            config.access.file.as_deref().map_or(Ok(()), check_users)?;
             if !check.quiet {
                 let text = serde_yaml::to_string(&config).map_err(|error| {
                     Failure::error(
@@ -106,6 +107,18 @@ pub fn run(word: &ConfigWord) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
+/// A configuration may be checked on another machine than that of its node: an access file that is not here is no fault.
+fn check_users(file: &Path) -> Result<(), Failure> {
+    if !file.exists() {
+        eprintln!("{} is not on this machine, and was not checked", file.display());
+        return Ok(());
+    }
+    let rules = config::read_users(file).and_then(|text| config::parse_users(file, &text));
+    rules.map(drop).map_err(|error| {
+        Failure::usage(format!("access file: {error}"), "mend it: no node starts with it")
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -115,6 +128,21 @@ mod tests {
         let text = serde_yaml::to_string(&Config::default()).unwrap();
         let read = config::parse("printed", &text, &[], std::iter::empty()).unwrap();
         assert_eq!(read, Config::default());
+    }
+
+    #[test]
+    fn the_access_file_is_checked_where_it_is_there() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("users.yaml");
+        let sources =
+            Sources { file: None, settings: vec![format!("access.file={}", file.display())] };
+        let check = ConfigWord::Check(Check { sources, named: None, quiet: true });
+        assert!(run(&check).is_ok());
+        std::fs::write(&file, "users: {ops: {certificate: true, cluster: view}}").unwrap();
+        assert!(run(&check).is_ok());
+        std::fs::write(&file, "users: {ops: {certificate: true, cluster: rule}}").unwrap();
+        let failure = run(&check).unwrap_err();
+        assert!(failure.exit == Exit::Usage && failure.message.contains("users.yaml"), "{failure}");
     }
 
     #[test]
