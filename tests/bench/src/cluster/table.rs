@@ -8,6 +8,8 @@ use std::fmt::Write;
 
 /// The system that the others are held against.
 const OURS: &str = "kvasir";
+/// The same with all connections encrypted: no peer, but a price.
+const ENCRYPTED: &str = "kvasir-tls";
 
 /// Rows in the order in which they first came.
 fn rows(entries: &[Entry<Outcome>]) -> Vec<&str> {
@@ -27,10 +29,10 @@ enum Better {
     Lower,
 }
 
-/// How many times better Kvasir was than the best peer, once for each run that has both.
+/// How many times better Kvasir was than the best of some others, once for each run that has both.
 fn ratios(
     entries: &[Entry<Outcome>],
-    row: &str,
+    (row, among): (&str, fn(&str) -> bool),
     better: Better,
     of: fn(&Outcome) -> f64,
 ) -> Vec<f64> {
@@ -38,7 +40,7 @@ fn ratios(
     let of_run = |run: u32| {
         let here = || entries.iter().filter(move |e| e.run == run && e.outcome.row == row);
         let ours = here().find(|e| e.engine == OURS).map(|e| of(&e.outcome))?;
-        let peers = here().filter(|e| e.engine != OURS).map(|e| of(&e.outcome));
+        let peers = here().filter(|e| e.engine != OURS && among(&e.engine)).map(|e| of(&e.outcome));
         let (high, low) = match better {
             Better::Higher => (ours, peers.max_by(f64::total_cmp)?),
             Better::Lower => (peers.min_by(f64::total_cmp)?, ours),
@@ -60,7 +62,7 @@ fn spread(ratios: Vec<f64>) -> String {
     }
 }
 
-/// Both tables in Markdown.
+/// The tables in Markdown.
 pub fn markdown(entries: &[Entry<Outcome>], systems: &[&str]) -> String {
     let mut out = String::new();
     let heads: Vec<String> = systems.iter().map(|name| format!("{name}, op/s")).collect();
@@ -75,7 +77,7 @@ pub fn markdown(entries: &[Entry<Outcome>], systems: &[&str]) -> String {
             median(figures(entries, row, name, |o| o.rate)).map_or("-".into(), grouped)
         };
         let rates: Vec<String> = systems.iter().map(rate).collect();
-        let of = |better, of| spread(ratios(entries, row, better, of));
+        let of = |better, of| spread(ratios(entries, (row, |name| name != ENCRYPTED), better, of));
         let _ = writeln!(
             out,
             "| {row} | {} | {} | {} | {} |",
@@ -86,6 +88,13 @@ pub fn markdown(entries: &[Entry<Outcome>], systems: &[&str]) -> String {
         );
     }
     costs(entries, systems, &mut out);
+    if systems.contains(&ENCRYPTED) {
+        let _ = writeln!(out, "\n| row | CPU with TLS: times that without |\n|---|---|");
+        for row in rows(entries) {
+            let price = ratios(entries, (row, |name| name == ENCRYPTED), Better::Lower, |o| o.cpu);
+            let _ = writeln!(out, "| {row} | {} |", spread(price));
+        }
+    }
     out
 }
 
@@ -166,6 +175,16 @@ mod tests {
         assert!(text.contains(first), "{text}");
         let second = "| s: puts | etcd | 1.00 | 4.00 | 9.00 | 2.00 | 5 | 250 | 3.0 | - | 0.25 | 17 | 0 | 0 | 0.0 | 0.5 |";
         assert!(text.contains(second), "{text}");
+    }
+
+    #[test]
+    fn encryption_has_a_price_and_is_no_peer() {
+        let mut entries = [("kvasir", 400.0), ("kvasir-tls", 350.0), ("etcd", 100.0)]
+            .map(|(name, rate)| entry(0, name, rate, 1.0));
+        entries[1].outcome.cpu *= 1.25;
+        let text = markdown(&entries, &["kvasir", "kvasir-tls", "etcd"]);
+        assert!(text.contains("| s: puts | 400 | 350 | 100 | 4.00 "), "{text}");
+        assert!(text.ends_with("| s: puts | 1.25 (1.25 to 1.25) |\n"), "{text}");
     }
 
     #[test]
