@@ -16,7 +16,7 @@ use std::time::Duration;
 use kvasir_core::id::{ClusterId, NodeId};
 use tokio::io::{AsyncWriteExt, split};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::frame::{Class, Frame, FrameKind};
 use super::hello::{Goodbye, HELLO_MAX_BYTES, Hello, Me};
@@ -116,6 +116,7 @@ pub(super) struct Link {
     pub outbox: Rc<Outbox>,
     ended: tokio::sync::Notify,
     closed: Cell<bool>,
+    retired: Cell<bool>,
 }
 
 /// Why a connection ended, for whoever waits on it.
@@ -138,6 +139,7 @@ impl Link {
             outbox: Rc::default(),
             ended: tokio::sync::Notify::new(),
             closed: Cell::new(false),
+            retired: Cell::new(false),
         }
     }
 
@@ -200,6 +202,20 @@ impl Link {
     pub fn end(&self) {
         self.closed.set(true);
         self.ended.notify_waiters();
+    }
+
+    /// New calls take another link: this one ends as soon as its own are answered.
+    pub fn retire(self: &Rc<Self>) {
+        if self.retired.replace(true) {
+            return;
+        }
+        let link = self.clone();
+        tokio::task::spawn_local(async move {
+            while !link.is_idle(OUTDATED_IDLE) {
+                sleep(OUTDATED_IDLE).await;
+            }
+            link.end();
+        });
     }
 
     /// Ends the connection if nothing was heard on it for `silence`: a call ran out of time on it.
@@ -376,16 +392,13 @@ impl Link {
     async fn read(&self, shared: &Shared, reader: &mut Reader, hello: &Hello) -> End {
         let limits = &shared.limits;
         loop {
-            // New requests take another connection by then.
-            let outdated = self.key.generation != shared.net.generation();
-            let idle = if outdated { limits.idle.min(OUTDATED_IDLE) } else { limits.idle };
-            let frame = match reader.next(idle, limits.stall, &shared.stats).await {
+            let frame = match reader.next(limits.idle, limits.stall, &shared.stats).await {
                 Ok(frame) => frame,
                 Err(ReadEnd::NoFrame(error)) => {
                     shared.stats.bad_frame(&self.key.address, error);
                     return End::Lost(error.to_string());
                 }
-                Err(ReadEnd::Idle) if !self.is_idle(idle) => continue,
+                Err(ReadEnd::Idle) if !self.is_idle(limits.idle) => continue,
                 Err(end) => return End::Lost(end.to_string()),
             };
             self.state.borrow_mut().last_heard = Some(Instant::now());

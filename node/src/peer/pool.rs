@@ -153,6 +153,8 @@ impl Peers {
         if let Some(link) = links.get(&key) {
             return link.clone();
         }
+        let outdated = links.iter().filter(|(known, _)| known.generation != generation);
+        outdated.for_each(|(_, link)| link.retire());
         if links.len() >= LINKS_MAX {
             links.retain(|_, link| link.in_use());
         }

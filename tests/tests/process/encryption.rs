@@ -1,6 +1,8 @@
 //! From plain connections to encrypted ones and back, and from one CA to another while a node is down: clients write
 //! and read all the time, and no request fails.
 
+use std::time::Instant;
+
 use hyper::Method;
 use kvasir_certificates::Authority;
 use kvasir_tests::check::{Demand, Operation, Outcome};
@@ -8,7 +10,7 @@ use kvasir_tests::load::Plan;
 use kvasir_tests::load::http::Ask;
 use kvasir_tests::load::run::Aim;
 use kvasir_tests::process::secured::{SecuredDial, authority};
-use kvasir_tests::process::{Cluster, Load, run};
+use kvasir_tests::process::{Cluster, Load, PATIENCE, run};
 
 const KEYS: u32 = 60;
 /// Operations that must end after each step.
@@ -96,7 +98,12 @@ fn a_cluster_changes_over_and_changes_its_ca_and_nobody_is_refused() {
 
         // A new CA, believed before it issues anything, while a node is down. That one finds the present files.
         cluster.signal(2, "TERM");
-        cluster.wait(2);
+        // Clients live on this thread, and go on while the node stops.
+        let until = Instant::now() + PATIENCE;
+        while cluster.ended(2).is_none() {
+            assert!(Instant::now() < until, "the node does not stop");
+            load.goes_on(1).await;
+        }
         for (days, by) in [(81, &old), (82, &new)] {
             certify(&cluster, (&[0, 1], days), by, &[&old, &new]).await;
             load.goes_on(ENOUGH).await;
