@@ -99,6 +99,16 @@ impl Measured {
         }
     }
 
+    /// Adds what was measured after this.
+    pub fn append(&mut self, later: Measured) {
+        self.took += later.took;
+        self.latencies.merge(&later.latencies);
+        self.done += later.done;
+        self.failed += later.failed;
+        self.unsent += later.unsent;
+        self.slots.extend(later.slots);
+    }
+
     /// Seconds in whose tenths a request fell due that failed, and that was slow.
     pub fn bad_seconds(&self) -> (f64, f64) {
         let of = |bad: fn(&Slot) -> u32| self.slots.iter().filter(|slot| bad(slot) > 0).count();

@@ -7,6 +7,7 @@ mod calls;
 mod client;
 mod grpc;
 mod http1;
+mod interleave;
 mod protocol;
 mod rows;
 mod servers;
@@ -18,13 +19,15 @@ use crate::journal::{Journal, Line};
 use crate::report::Entry;
 use crate::{machine, said};
 use rows::{BEFORE, Course, Outcome, Rates, SYSTEMS, Scale, System};
-use servers::Programs;
+use servers::{Programs, Servers};
 use std::path::{Path, PathBuf};
 
 /// What `--help` says.
 pub const HELP: &str = "\
 kvasir-bench cluster: three nodes of Kvasir and three of etcd
   --quick          one run over few keys
+  --interleave     all clusters run at once, and are asked in turns of 0.2 s: compares processor
+                   time within a few per cent; no node dies, and no calls are counted
   --runs N         runs, 3 if not said (1 with --quick)
   --systems A,B    of kvasir, etcd, etcd-leader (all connections at the leader), etcd-streams (many
                    requests on few connections), kvasir-tls (all connections encrypted); the first
@@ -66,6 +69,7 @@ const RATES: Rates = Rates { puts: 1_000, gets: 2_000, both: 1_500 };
 struct Wish {
     scale: Scale,
     runs: u32,
+    interleave: bool,
     systems: Vec<System>,
     rows: String,
     rates: Rates,
@@ -84,6 +88,7 @@ impl Wish {
         let mut wish = Wish {
             scale: if quick { QUICK } else { WHOLE },
             runs: if quick { 1 } else { 3 },
+            interleave: args.iter().any(|word| word == "--interleave"),
             systems: SYSTEMS[..3].to_vec(),
             rows: String::new(),
             rates: RATES,
@@ -94,7 +99,7 @@ impl Wish {
             journal: None,
             title: String::new(),
         };
-        let mut args = args.iter().filter(|word| *word != "--quick");
+        let mut args = args.iter().filter(|word| *word != "--quick" && *word != "--interleave");
         while let Some(word) = args.next() {
             let value =
                 args.next().ok_or_else(|| format!("{word} needs a value, or is unknown"))?;
@@ -119,7 +124,23 @@ impl Wish {
                 other => return Err(format!("{other} is unknown")),
             }
         }
+        if wish.interleave && wish.journal.is_some() {
+            return Err("interleaved runs keep no journal. try: leave --journal out".into());
+        }
         Ok(wish)
+    }
+
+    fn course(&self, system: System, run: u32) -> Course<'_> {
+        let (scale, rates, seed) = (self.scale, self.rates, u64::from(run) + 1);
+        Course { system, scale, rates, wanted: &self.rows, seed }
+    }
+
+    fn programs(&self, system: System) -> Programs {
+        let mut programs = self.programs.clone();
+        if system == BEFORE {
+            programs.kvasir.clone_from(&self.before);
+        }
+        programs
     }
 }
 
@@ -169,6 +190,10 @@ fn side_by_side(wish: &Wish) -> Result<(), String> {
     for run in 0..wish.runs {
         let mut systems = wish.systems.clone();
         systems.rotate_left(run as usize % wish.systems.len());
+        if wish.interleave {
+            entries.extend(interleaved(wish, &systems, run, &ground.0)?);
+            continue;
+        }
         for system in systems {
             let earlier =
                 journal.as_ref().and_then(|j| j.measured(run, system.name, wish.scale.name));
@@ -190,6 +215,9 @@ fn side_by_side(wish: &Wish) -> Result<(), String> {
         }
     }
     let mut runs = if wish.runs == 1 { "1 run".into() } else { format!("{} runs", wish.runs) };
+    if wish.interleave {
+        runs += ", interleaved";
+    }
     if resumed > 0 {
         runs += &format!(", {resumed} of their parts measured earlier");
     }
@@ -208,24 +236,41 @@ fn side_by_side(wish: &Wish) -> Result<(), String> {
 }
 
 fn measured(wish: &Wish, system: System, run: u32, ground: &Path) -> Result<Vec<Outcome>, String> {
-    let course = Course {
-        system,
-        scale: wish.scale,
-        rates: wish.rates,
-        wanted: &wish.rows,
-        seed: u64::from(run) + 1,
-    };
-    let mut programs = wish.programs.clone();
-    if system == BEFORE {
-        programs.kvasir.clone_from(&wish.before);
-    }
-    let outcomes = course
-        .run(&programs, &ground.join(system.name))
+    let outcomes = wish
+        .course(system, run)
+        .run(&wish.programs(system), &ground.join(system.name))
         .map_err(|wrong| format!("{}: {wrong}", system.name))?;
     for outcome in &outcomes {
-        eprintln!("run {run} {:12} {}", system.name, outcome.line().replace('\t', "  "));
+        progress(run, system, outcome);
     }
     Ok(outcomes)
+}
+
+fn interleaved(
+    wish: &Wish,
+    systems: &[System],
+    run: u32,
+    ground: &Path,
+) -> Result<Vec<Entry<Outcome>>, String> {
+    let mut clusters = Vec::new();
+    for &system in systems {
+        let servers =
+            Servers::start(system.store, &wish.programs(system), &ground.join(system.name));
+        let servers = servers.map_err(|wrong| format!("{}: {wrong}", system.name))?;
+        clusters.push((wish.course(system, run), servers));
+    }
+    let mut entries = Vec::new();
+    for row in interleave::rows(&clusters)? {
+        for (&system, outcome) in systems.iter().zip(row) {
+            progress(run, system, &outcome);
+            entries.push(Entry { run, engine: system.name.to_string(), outcome });
+        }
+    }
+    Ok(entries)
+}
+
+fn progress(run: u32, system: System, outcome: &Outcome) {
+    eprintln!("run {run} {:12} {}", system.name, outcome.line().replace('\t', "  "));
 }
 
 #[cfg(test)]
@@ -247,12 +292,14 @@ mod tests {
         let wish = parse(&["--kvasir", "new", "--before", "old"]).unwrap();
         let names: Vec<&str> = wish.systems.iter().map(|system| system.name).collect();
         assert_eq!((names, wish.before), (vec!["kvasir", "before"], "old".into()));
+        assert!(parse(&["--interleave", "--runs", "2"]).unwrap().interleave);
         for wrong in [
             &["--systems", "redis"][..],
             &["--rates", "1,2"],
             &["--rates", "1,0,2"],
             &["--keys", "0"],
             &["--runs"],
+            &["--interleave", "--journal", "kept"],
             &["--what", "1"],
         ] {
             assert!(parse(wrong).is_err(), "{wrong:?}");

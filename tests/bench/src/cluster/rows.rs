@@ -183,14 +183,8 @@ impl Course<'_> {
     pub fn run(&self, programs: &Programs, dir: &Path) -> Result<Vec<Outcome>, String> {
         let mut servers = Servers::start(self.system.store, programs, dir)?;
         let mut outcomes = vec![self.fill(&servers)?];
-        let mixes = [(Mix::Puts, "puts"), (Mix::Gets, "gets"), (Mix::Both, "puts and gets")];
-        for (mix, name) in mixes {
-            self.row(&servers, &format!("{name}, closed loop"), mix, Pace::Closed, &mut outcomes)?;
-        }
-        let rates = [self.rates.puts, self.rates.gets, self.rates.both];
-        for ((mix, name), rate) in mixes.into_iter().zip(rates) {
-            let (row, pace) = (format!("{name}, {rate}/s"), Pace::Open(f64::from(rate)));
-            self.row(&servers, &row, mix, pace, &mut outcomes)?;
+        for (row, mix, pace) in self.steady_rows() {
+            outcomes.push(self.row(&servers, &row, mix, pace)?);
         }
         let lost =
             [("a node dies (of etcd the leader)", 0), ("a node dies (of etcd a follower)", 1)];
@@ -201,11 +195,30 @@ impl Course<'_> {
         Ok(outcomes)
     }
 
+    /// The rows that are wanted of those in which all nodes live.
+    pub fn steady_rows(&self) -> Vec<(String, Mix, Pace)> {
+        let Rates { puts, gets, both } = self.rates;
+        let mixes = [
+            ("puts", Mix::Puts, puts),
+            ("gets", Mix::Gets, gets),
+            ("puts and gets", Mix::Both, both),
+        ];
+        let closed =
+            mixes.map(|(name, mix, _)| (format!("{name}, closed loop"), mix, Pace::Closed));
+        let open = mixes
+            .map(|(name, mix, rate)| (format!("{name}, {rate}/s"), mix, Pace::Open(rate.into())));
+        closed.into_iter().chain(open).filter(|(row, ..)| self.wants(row)).collect()
+    }
+
+    fn wants(&self, row: &str) -> bool {
+        self.name(row).contains(self.wanted)
+    }
+
     fn name(&self, row: &str) -> String {
         format!("{}: {row}", self.scale.name)
     }
 
-    fn client(&self, servers: &Servers, row: &str) -> Result<Client, String> {
+    pub fn client(&self, servers: &Servers, row: &str) -> Result<Client, String> {
         let aim = Aim {
             servers: servers.clients(if self.system.spread { 0 } else { servers.leader() }),
             spread: self.system.spread,
@@ -222,7 +235,7 @@ impl Course<'_> {
         Client::connect(aim, salt)
     }
 
-    fn fill(&self, servers: &Servers) -> Result<Outcome, String> {
+    pub fn fill(&self, servers: &Servers) -> Result<Outcome, String> {
         let row = "puts of new keys, closed loop";
         let mut client = self.client(servers, row)?;
         let (before, hour) = (usage::of(&servers.pids()), Duration::from_secs(3_600));
@@ -235,17 +248,7 @@ impl Course<'_> {
         Ok(outcome)
     }
 
-    fn row(
-        &self,
-        servers: &Servers,
-        row: &str,
-        mix: Mix,
-        pace: Pace,
-        outcomes: &mut Vec<Outcome>,
-    ) -> Result<(), String> {
-        if !self.name(row).contains(self.wanted) {
-            return Ok(());
-        }
+    fn row(&self, servers: &Servers, row: &str, mix: Mix, pace: Pace) -> Result<Outcome, String> {
         let mut client = self.client(servers, row)?;
         client.run(mix, pace, Duration::from_secs(self.scale.warm_up), &mut |_| ());
         let before = usage::of(&servers.pids());
@@ -263,8 +266,7 @@ impl Course<'_> {
         if let Some(allocations) = calls::allocations(&servers.pids(), || rate = again()) {
             outcome.allocations = allocations / rate;
         }
-        outcomes.push(outcome);
-        Ok(())
+        Ok(outcome)
     }
 
     /// A node is killed under load. It is the one that leads, or one `after` it; it comes back before the next row.
@@ -275,7 +277,7 @@ impl Course<'_> {
         after: usize,
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), String> {
-        if !self.name(row).contains(self.wanted) {
+        if !self.wants(row) {
             return Ok(());
         }
         let (mut client, pace) =
@@ -303,7 +305,7 @@ impl Course<'_> {
         Ok(())
     }
 
-    fn outcome(
+    pub fn outcome(
         &self,
         row: &str,
         servers: &Servers,
