@@ -14,6 +14,7 @@ pub mod seam;
 pub mod serve;
 pub mod shared;
 pub mod small_files;
+mod socket;
 pub mod tls;
 pub mod upkeep;
 

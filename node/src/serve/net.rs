@@ -194,7 +194,7 @@ impl Listener for Tcp {
                             let tls = tls.clone();
                             Box::new(Accepted::new(tls, self.port, stream, remote.clone()))
                         }
-                        None => Box::new(stream),
+                        None => Box::new(crate::socket::Socket(stream)),
                     };
                     return Ok((stream, remote));
                 }

@@ -4,6 +4,7 @@
 //! anybody is refused. Files are read again while the node runs; what cannot be used changes nothing.
 
 mod credentials;
+mod encrypted;
 mod figures;
 mod files;
 mod same_cluster;
@@ -19,13 +20,14 @@ use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 
+pub use encrypted::Encrypted;
 pub use figures::{End, Figures, PORTS, Port};
 pub use files::TlsError;
 pub use stream::Accepted;
 
 use crate::config::{TlsConfig, TlsLevel};
+use crate::socket::Socket;
 use credentials::Credentials;
 use files::Files;
 
@@ -223,7 +225,7 @@ impl Tls {
     ///
     /// # Errors
     /// The other end does not, or it is no node of this cluster.
-    pub async fn dial(&self, address: &str, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+    pub async fn dial(&self, address: &str, stream: TcpStream) -> io::Result<Encrypted> {
         let state = self.now.load_full();
         let peers = state.credentials.peers.as_ref();
         let peers =
@@ -233,10 +235,10 @@ impl Tls {
         // It tells sessions apart; who answers is judged by the certificate.
         let name = ServerName::try_from(host).or_else(|_| ServerName::try_from("node"));
         let name = name.map_err(io::Error::other)?;
-        let shaken = TlsConnector::from(peers.dialing.clone()).connect(name, stream).await;
+        let shaken = TlsConnector::from(peers.dialing.clone()).connect(name, Socket(stream)).await;
         let end = if shaken.is_ok() { End::Good } else { End::Failed };
         self.figures.dialed(end);
-        shaken
+        shaken.map(Encrypted::new)
     }
 
     /// Notes that a node could only be talked to in the clear.

@@ -13,12 +13,12 @@ use std::task::{Context, Poll, ready};
 use kvasir_certificates::Certificate;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 
 use super::figures::{End, Port};
-use super::{Tls, TlsLevel};
+use super::{Encrypted, Tls, TlsLevel};
 use crate::remote::{Remote, Shown};
+use crate::socket::Socket;
 
 /// The first byte of every TLS handshake. No protocol of a node begins with it.
 const HANDSHAKE: u8 = 0x16;
@@ -36,14 +36,14 @@ pub struct Accepted {
 }
 
 enum State {
-    Silent(TcpStream),
-    Shaking(Box<Accept<TcpStream>>),
-    Plain(TcpStream),
-    Encrypted(Box<TlsStream<TcpStream>>),
+    Silent(Socket),
+    Shaking(Box<Accept<Socket>>),
+    Plain(Socket),
+    Encrypted(Box<Encrypted>),
     /// What is left to say to somebody who talks plain where nobody may.
-    Refusing(TcpStream, &'static [u8]),
+    Refusing(Socket, &'static [u8]),
     /// It was said: what still comes is dropped, so that the words are not lost by a reset.
-    Refused(TcpStream),
+    Refused(Socket),
     Ended,
 }
 
@@ -67,7 +67,7 @@ impl Accepted {
     pub fn new(tls: Arc<Tls>, port: Port, stream: TcpStream, remote: Rc<Remote>) -> Self {
         remote.good_under(&tls.readings);
         let judged = tls.readings.load(Relaxed);
-        Self { tls, port, remote, state: State::Silent(stream), counted: false, judged }
+        Self { tls, port, remote, state: State::Silent(Socket(stream)), counted: false, judged }
     }
 
     fn count_as_plain(&mut self) {
@@ -75,7 +75,12 @@ impl Accepted {
         self.tls.figures.plain(self.port, true);
     }
 
-    /// Goes on until the kind of the connection is settled.
+    fn is_settled(&self) -> bool {
+        matches!(self.state, State::Plain(_) | State::Encrypted(_))
+    }
+
+    /// Goes on until the kind of the connection is settled. It takes pages of stack: not for every read.
+    #[cold]
     fn poll_settled(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             match &mut self.state {
@@ -85,12 +90,12 @@ impl Accepted {
                     let mut first = [0];
                     let mut first = ReadBuf::new(&mut first);
                     // An end, too, is the business of the protocol.
-                    let count = ready!(stream.poll_peek(cx, &mut first))?;
+                    let count = ready!(stream.0.poll_peek(cx, &mut first))?;
                     let encrypted = count == 1 && first.filled()[0] == HANDSHAKE;
                     self.settle(encrypted, count == 0);
                 }
                 State::Shaking(accept) => match ready!(Pin::new(accept).poll(cx)) {
-                    Ok(stream) => self.shaken(stream),
+                    Ok(stream) => self.shaken(Encrypted::new(stream)),
                     Err(error) => {
                         self.state = State::Ended;
                         self.tls.figures.accepted(self.port, End::Failed);
@@ -149,15 +154,12 @@ impl Accepted {
         if is_judged || matches!(self.port, Port::Http | Port::Admin) {
             return;
         }
-        let is_taken = |stream: &TlsStream<TcpStream>| {
-            self.tls.takes(self.port, stream.get_ref().1.peer_certificates().unwrap_or_default())
-        };
         self.state = match std::mem::replace(&mut self.state, State::Ended) {
             State::Plain(stream) if self.tls.level(self.port) == TlsLevel::Require => {
                 self.tls.figures.accepted(self.port, End::Plain);
                 State::Refusing(stream, refusal(self.port))
             }
-            State::Encrypted(stream) if !is_taken(&stream) => {
+            State::Encrypted(stream) if !self.tls.takes(self.port, stream.chain()) => {
                 let (port, from) = (self.port.name(), &self.remote.address);
                 tracing::info!(
                     port,
@@ -170,9 +172,9 @@ impl Accepted {
         };
     }
 
-    fn shaken(&mut self, stream: TlsStream<TcpStream>) {
+    fn shaken(&mut self, stream: Encrypted) {
         self.tls.figures.accepted(self.port, End::Good);
-        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let chain = stream.chain();
         let read = chain.first().and_then(|first| Certificate::from_der(first).ok());
         let mut names = read.map(|read| read.uris).unwrap_or_default();
         names.retain(|name| name.starts_with("kvasir:"));
@@ -196,7 +198,9 @@ impl Drop for Accepted {
 /// Passes a call on to whichever stream it is.
 macro_rules! pass {
     ($self:ident, $cx:ident, $stream:ident => $call:expr) => {{
-        ready!($self.poll_settled($cx))?;
+        if !$self.is_settled() {
+            ready!($self.poll_settled($cx))?;
+        }
         match &mut $self.state {
             State::Plain($stream) => {
                 let $stream = Pin::new($stream);
@@ -217,7 +221,9 @@ impl AsyncRead for Accepted {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        ready!(self.poll_settled(cx))?;
+        if !self.is_settled() {
+            ready!(self.poll_settled(cx))?;
+        }
         self.judge_again();
         pass!(self, cx, stream => stream.poll_read(cx, buffer))
     }
