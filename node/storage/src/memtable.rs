@@ -97,13 +97,14 @@ impl Memtable {
         std::hint::black_box(self.buckets[self.bucket_of(hash)].touch());
     }
 
-    /// Every version from a key on: keys ascending, the newest version of a key first.
-    pub(crate) fn versions(self: &Arc<Self>, from: Bytes) -> Walk {
+    /// The keys from one on, ascending, each with its newest version up to a sequence number. Older versions are not
+    /// looked at: a counter may have a hundred thousand.
+    pub(crate) fn as_of(self: &Arc<Self>, sequence: u64, from: Bytes) -> Walk {
         let mut head = [0; 8];
         let known = from.len().min(8);
         head[..known].copy_from_slice(&from[..known]);
         let next = self.bucket_of(u64::from_be_bytes(head));
-        Walk { memtable: self.clone(), next, from, held: Vec::new().into_iter() }
+        Walk { memtable: self.clone(), next, sequence, from, held: Vec::new().into_iter() }
     }
 
     /// About how much memory it takes.
@@ -125,11 +126,12 @@ impl Memtable {
     }
 }
 
-/// The versions of a memtable in order, taken over bucket by bucket.
+/// The keys of a memtable in order, taken over bucket by bucket.
 pub(crate) struct Walk {
     memtable: Arc<Memtable>,
     /// The bucket to be taken over next.
     next: usize,
+    sequence: u64,
     from: Bytes,
     held: std::vec::IntoIter<(Bytes, Version)>,
 }
@@ -144,7 +146,7 @@ impl Iterator for Walk {
             }
             let bucket = self.memtable.buckets.get(self.next)?;
             self.next += 1;
-            self.held = bucket.versions(&self.from).into_iter();
+            self.held = bucket.as_of(self.sequence, &self.from).into_iter();
         }
     }
 }
@@ -153,8 +155,10 @@ impl Iterator for Walk {
 mod tests {
     use super::*;
     use proptest::prelude::*;
-    use std::cmp::Reverse;
     use std::collections::BTreeMap;
+
+    /// Empty and long values are kept apart from their keys.
+    const LENGTHS: [usize; 4] = [0, 1, 2, 1_000];
 
     fn key(number: u8) -> TableKey {
         // Hashes of all sizes, some keys of the same hash.
@@ -167,21 +171,20 @@ mod tests {
             ops in prop::collection::vec((0..8u8, prop::option::of(any::<u8>())), 0..400), buckets in 0..9usize,
         ) {
             let (memtable, mut model) = (Memtable::new(buckets * BUCKET_BYTES), BTreeMap::new());
+            let mut history = vec![model.clone()];
             for (at, (number, value)) in ops.iter().enumerate() {
-                let value = value.map(|byte| Bytes::from(vec![byte]));
+                let value = value.map(|byte| Bytes::from(vec![byte; LENGTHS[usize::from(byte) % LENGTHS.len()]]));
                 memtable.insert(&key(*number), at as u64 + 1, value.as_ref(), 5);
                 model.insert(*number, Version { sequence: at as u64 + 1, value });
+                history.push(model.clone());
             }
             for number in 0..8 {
                 prop_assert_eq!(memtable.get(&key(number)), model.get(&number).cloned());
             }
-            let all: Vec<_> = memtable.versions(Bytes::new()).map(|(k, v)| (k, Reverse(v.sequence))).collect();
-            prop_assert_eq!(all.len(), ops.len());
-            prop_assert!(all.is_sorted());
-            for number in 0..8 {
-                let from = key(number).encoded().clone();
-                let behind = all.iter().filter(|(k, _)| *k >= from).count();
-                prop_assert_eq!(memtable.versions(from).count(), behind);
+            for (sequence, then) in history.iter().enumerate() {
+                let from = (sequence % 8) as u8;
+                let expected = then.range(from..).map(|(number, version)| (key(*number).encoded().clone(), version.clone()));
+                prop_assert!(memtable.as_of(sequence as u64, key(from).encoded().clone()).eq(expected));
             }
             prop_assert_eq!(memtable.age_ms(9, 0), if ops.is_empty() { 0 } else { 4 });
             prop_assert_eq!(memtable.age_ms(9, 7), if ops.is_empty() { 0 } else { 2 });
@@ -202,9 +205,9 @@ mod tests {
             assert_eq!(newest, Some(u64::from(4_000 + number + 1)));
         }
         assert_eq!(memtable.get(&key(2_000)), None);
-        let all: Vec<_> =
-            memtable.versions(Bytes::new()).map(|(k, v)| (k, Reverse(v.sequence))).collect();
-        assert!(all.len() == 6_000 && all.is_sorted());
+        let all: Vec<_> = memtable.as_of(4_000, Bytes::new()).collect();
+        assert!(all.len() == 2_000 && all.is_sorted_by(|a, b| a.0 < b.0));
+        assert!(all.iter().all(|(_, version)| (2_001..=4_000).contains(&version.sequence)));
     }
 
     #[test]
@@ -235,6 +238,9 @@ mod tests {
                 last = now;
             }
         });
-        assert_eq!(memtable.versions(Bytes::new()).count(), 4_000);
+        for sequence in 0..4_000 {
+            let mut then = memtable.as_of(sequence, Bytes::new());
+            assert!(then.any(|(_, version)| version.sequence == sequence));
+        }
     }
 }

@@ -11,6 +11,7 @@ use super::arena::Kept;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use crossbeam_skiplist::SkipMap;
+use std::iter::successors;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -116,17 +117,16 @@ impl Key {
         }
     }
 
-    /// Every version, the newest first.
-    fn versions(&self, out: &mut Vec<(Bytes, Version)>) {
-        let key = self.entry.slice(..usize::from(self.key_bytes));
-        let mut next = self.newest.load_full();
-        while let Some(newer) = next {
-            out.push((key.clone(), newer.version.clone()));
-            next = newer.older.clone();
-        }
-        if self.first != First::Apart {
-            out.push((key, self.first()));
-        }
+    /// The key with its newest version up to a sequence number, if it had one by then.
+    fn as_of(&self, sequence: u64) -> Option<(Bytes, Version)> {
+        let newest = self.newest.load();
+        let mut newer = successors(newest.as_deref(), |newer| newer.older.as_deref());
+        let version = match newer.find(|newer| newer.version.sequence <= sequence) {
+            Some(newer) => newer.version.clone(),
+            None if self.sequence <= sequence => self.first(),
+            None => return None,
+        };
+        Some((self.entry.slice(..usize::from(self.key_bytes)), version))
     }
 }
 
@@ -184,27 +184,26 @@ impl Bucket {
         }
     }
 
-    /// Every version of the keys from `from` on, in order.
-    pub(super) fn versions(&self, from: &[u8]) -> Vec<(Bytes, Version)> {
+    /// The keys from `from` on, in order, each with its newest version up to a sequence number.
+    pub(super) fn as_of(&self, sequence: u64, from: &[u8]) -> Vec<(Bytes, Version)> {
         let mut out = Vec::new();
         let mut next = self.first.get();
         while let Some(chunk) = next.take() {
             for key in chunk.keys.iter().filter_map(OnceLock::get) {
                 if key.key() >= from {
-                    key.versions(&mut out);
+                    out.extend(key.as_of(sequence));
                 }
             }
             match chunk.next.get() {
                 Some(Next::Chunk(behind)) => next = Some(behind),
                 Some(Next::Sorted(list)) => {
                     list.range(Bytes::copy_from_slice(from)..)
-                        .for_each(|key| key.value().versions(&mut out));
+                        .for_each(|key| out.extend(key.value().as_of(sequence)));
                 }
                 None => {}
             }
         }
-        // Stable: the versions of a key stay the newest first.
-        out.sort_by(|a, b| a.0.cmp(&b.0));
+        out.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         out
     }
 }

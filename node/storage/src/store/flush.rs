@@ -221,13 +221,8 @@ impl Engine {
             let ranges = self.state.load().ranges.clone();
             ranges.settled_up_to(ranges.settled(), frozen.last)
         };
-        // The newest version of each key comes first.
-        let mut last: Option<bytes::Bytes> = None;
-        let newest = frozen.memtable.versions(bytes::Bytes::new()).filter(|(key, version)| {
-            let fresh = last.as_ref() != Some(key);
-            last = Some(key.clone());
-            fresh && drops.at(key) <= version.sequence
-        });
+        let newest = frozen.memtable.as_of(u64::MAX, bytes::Bytes::new());
+        let newest = newest.filter(|(key, version)| drops.at(key) <= version.sequence);
         let breathe = || self.breathe(Lane::Flush);
         let metas =
             self.output(0, &breathe).write(&mut newest.peekable(), written).map_err(as_io)?;

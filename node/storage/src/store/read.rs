@@ -178,8 +178,8 @@ fn in_memory(state: &State, key: &TableKey) -> Option<Version> {
     std::iter::once(&state.active).chain(frozen).find_map(|memtable| memtable.get(key))
 }
 
-fn memory_run(memtable: &Arc<Memtable>, from: &TableKey) -> Run {
-    Box::new(memtable.versions(from.encoded().clone()).map(Ok))
+fn memory_run(memtable: &Arc<Memtable>, sequence: u64, from: &TableKey) -> Run {
+    Box::new(memtable.as_of(sequence, from.encoded().clone()).map(Ok))
 }
 
 impl Snapshot {
@@ -195,7 +195,7 @@ impl Snapshot {
         let memtables = std::iter::once(&state.active).chain(frozen);
         let mut runs: Vec<Run> = memtables
             .filter(|memtable| !memtable.is_empty())
-            .map(|memtable| memory_run(memtable, from))
+            .map(|memtable| memory_run(memtable, self.sequence, from))
             .collect();
         runs.extend(state.levels.runs(from.as_bytes(), to.map(TableKey::as_bytes), mode)?);
         let ranges = &state.ranges;
