@@ -115,7 +115,10 @@ fn check_users(file: &Path) -> Result<(), Failure> {
     }
     let rules = config::read_users(file).and_then(|text| config::parse_users(file, &text));
     rules.map(drop).map_err(|error| {
-        Failure::usage(format!("access file: {error}"), "mend it: no node starts with it")
+        let said = format!("access file: {error}");
+        let (cause, next) =
+            said.rsplit_once(". try: ").unwrap_or((&said, "mend it: no node starts with it"));
+        Failure::usage(cause, next)
     })
 }
 
@@ -143,6 +146,14 @@ mod tests {
         std::fs::write(&file, "users: {ops: {certificate: true, cluster: rule}}").unwrap();
         let failure = run(&check).unwrap_err();
         assert!(failure.exit == Exit::Usage && failure.message.contains("users.yaml"), "{failure}");
+        assert!(
+            failure.message.contains("line 1") && failure.message.contains("rule"),
+            "{failure}"
+        );
+        assert!(
+            !failure.message.contains("ops:") && !failure.message.contains("try:"),
+            "{failure}"
+        );
     }
 
     #[test]

@@ -84,7 +84,9 @@ fn rules(text: &str) -> Result<Rules, String> {
     if text.trim().is_empty() {
         return Err(format!("the file is empty. {FORM}"));
     }
-    let written: Written = serde_yaml::from_str(text).map_err(|e| format!("{e}. {FORM}"))?;
+    // Without the lines around it: this goes into logs, and one of them may hold a token that was pasted by mistake.
+    let written: Written =
+        serde_yaml::from_str(text).map_err(|e| format!("{}. {FORM}", e.without_snippet()))?;
     let (mut users, mut anonymous) = (Vec::new(), None);
     for (name, written) in written.users {
         if name == ANONYMOUS {
