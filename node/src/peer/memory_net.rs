@@ -47,6 +47,7 @@ struct Wires {
     next_number: u64,
     next_port: u16,
     dials: u64,
+    generation: u64,
     /// Names that stand for several addresses.
     names: BTreeMap<String, Vec<String>>,
 }
@@ -93,6 +94,11 @@ impl MemoryNet {
         self.0.borrow_mut().names.insert(name.to_string(), addresses.to_vec());
     }
 
+    /// As if every host had a new certificate: see [`Net::generation`].
+    pub fn renew(&self) {
+        self.0.borrow_mut().generation += 1;
+    }
+
     /// Dials so far.
     pub fn dials(&self) -> u64 {
         self.0.borrow().dials
@@ -123,6 +129,10 @@ fn refused(address: &str) -> io::Error {
 }
 
 impl Net for MemoryHost {
+    fn generation(&self) -> u64 {
+        self.wires.borrow().generation
+    }
+
     fn dial<'a>(&'a self, address: &'a str) -> LocalBoxFuture<'a, io::Result<BoxedStream>> {
         Box::pin(async move {
             let address = &self.wires.borrow().behind(address, &self.name);

@@ -100,6 +100,20 @@ fn a_dropped_call_is_taken_back_and_idle_connections_close() {
     });
 }
 
+#[test]
+fn a_connection_of_an_older_certificate_ends_within_seconds() {
+    run(async {
+        let net = MemoryNet::new();
+        let (a, b) = (Node::start(&net, 1), Node::start(&net, 2));
+        assert_eq!(a.read(&b, "0", "k").await, set("k"));
+        net.renew();
+        assert_eq!(a.read(&b, "0", "k").await, set("k"));
+        assert_eq!(b.listener.open_connections(), 2);
+        sleep(3 * SECOND).await;
+        assert_eq!(b.listener.open_connections(), 1);
+    });
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
