@@ -6,6 +6,7 @@
 //! enough owners hold. Where there is no such answer, all that was found is told: an acknowledged write is never
 //! left out, and a later read may differ in writes that nobody was told of.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use kvasir_core::id::NodeId;
@@ -20,6 +21,8 @@ use super::worker::Coordinate;
 
 /// Most owners of which every choice is tried.
 const OWNERS_MAX: usize = 8;
+/// How often a silent owner is asked; it is waited for twice as long each time.
+const ROUNDS: u32 = 3;
 
 /// The best answer that needs nothing to be stored, and how many owners hold it.
 pub(super) async fn held_by_enough(
@@ -29,20 +32,6 @@ pub(super) async fn held_by_enough(
     level: Level,
     deadline: Instant,
 ) -> (SiblingSet, u32) {
-    // Who is silent does not keep the others' answer back.
-    let deadline = deadline.min(Instant::now() + PATIENCE);
-    let mut answers: Answers<Held> = Answers::until(deadline);
-    for owner in plan.readers() {
-        this.send_read(plan, owner.node, true, &answers);
-    }
-    let mut sets = Vec::new();
-    for _ in plan.readers() {
-        match answers.next(deadline).await {
-            Some((node, Ok(Held::Set(set)))) => sets.push((node, set)),
-            Some(_) => {}
-            None => break,
-        }
-    }
     let enough = |tally: Option<Tally>, nodes: &[NodeId]| {
         tally.is_some_and(|mut tally| {
             nodes.iter().any(|node| matches!(tally.ack(*node), Ok(Progress::Done)))
@@ -50,7 +39,30 @@ pub(super) async fn held_by_enough(
     };
     let reads = |nodes: &[NodeId]| enough(plan.read_tally(level).ok(), nodes);
     let stores = |nodes: &[NodeId]| enough(plan.tally(level).ok(), nodes);
-    choose(&sets, reads, stores).unwrap_or((found, 0))
+    // Who is silent does not keep the others' answer back. If they have none without it, it is asked again, for at most
+    // half of the time that is left.
+    let last = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
+    let mut answers: Answers<Held> = Answers::until(last);
+    let mut silent: BTreeSet<NodeId> = plan.readers().iter().map(|owner| owner.node).collect();
+    let (mut sets, mut chosen) = (Vec::new(), None);
+    for round in 0..ROUNDS {
+        silent.iter().for_each(|node| this.send_read(plan, *node, true, &answers));
+        let until = last.min(Instant::now() + PATIENCE * (1 << round));
+        while !silent.is_empty()
+            && let Some((node, said)) = answers.next(until).await
+        {
+            if silent.remove(&node)
+                && let Ok(Held::Set(set)) = said
+            {
+                sets.push((node, set));
+            }
+        }
+        chosen = choose(&sets, reads, stores);
+        if chosen.is_some() || silent.is_empty() || until == last {
+            break;
+        }
+    }
+    chosen.unwrap_or((found, 0))
 }
 
 /// Of what any choice of owners that is enough for a read says, that which enough for a write hold already; the one

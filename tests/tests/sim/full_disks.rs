@@ -7,7 +7,7 @@ use std::time::Duration;
 use hyper::Method;
 use kvasir_storage::{Disk, Space};
 use kvasir_tests::load::http::{Answer, Ask};
-use kvasir_tests::sim::{Sim, run};
+use kvasir_tests::sim::{Conditions, Sim, run};
 
 async fn ask(sim: &Sim, host: usize, method: Method, key: &str, body: Vec<u8>) -> Answer {
     let level = if method == Method::GET { "r" } else { "w" };
@@ -111,6 +111,25 @@ fn what_two_owners_hold_is_read_while_all_disks_are_full() {
                 let read = ask(&sim, host, Method::GET, &format!("two-{number}"), vec![]).await;
                 assert_eq!((read.status, read.text()), (200, format!("value of two-{number}")));
             }
+        }
+    });
+}
+
+#[test]
+fn a_write_that_only_one_had_room_for_is_not_shown_because_an_owner_is_slow() {
+    run(async {
+        let sim = filled(34).await;
+        assert_eq!(put(&sim, 0, "key").await, 204);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        (1..3).for_each(|host| sim.disk(host).set_capacity(Some(0)));
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        let failed = ask(&sim, 0, Method::PUT, "key", b"another".into()).await;
+        assert!(failed.text().contains(r#""may_be_stored":true"#), "{}", failed.text());
+        // There and back may take longer than a read waits for an owner that it can do without.
+        sim.weather.set(Conditions { delay_ms: 120, ..Conditions::default() });
+        for host in (0..3).cycle().take(30) {
+            let read = ask(&sim, host, Method::GET, "key", vec![]).await;
+            assert_eq!((read.status, read.text()), (200, "value of key".to_owned()));
         }
     });
 }
