@@ -58,7 +58,32 @@ times() {
   printf '\n== %s s in all\n' "$SECONDS"
   printf '%s\n' "${steps[@]}" | awk '{ seconds = $1; $1 = ""; printf "%5d s %s\n", seconds, $0 }'
 }
-trap times EXIT
+
+# meanwhile COMMAND...: begins what takes the processor time that the next steps leave. One at a time.
+meanwhile() {
+  aside_log=$(mktemp)
+  # A group of its own, so that all of it can be ended.
+  set -m
+  (renice -n 19 -p "$(exec sh -c 'echo $PPID')" >/dev/null || true; "$@") </dev/null >"$aside_log" 2>&1 &
+  aside=$!
+  set +m
+}
+
+# Waits for it, shows what it said, and fails if it did.
+catch_up() {
+  local status=0
+  wait "$aside" || status=$?
+  aside=""
+  cat "$aside_log"
+  rm "$aside_log"
+  return $status
+}
+
+finish() {
+  [ -z "${aside:-}" ] || { kill -- "-$aside" 2>/dev/null || true; rm -f "$aside_log"; }
+  times
+}
+trap finish EXIT
 
 need() {
   command -v "$1" >/dev/null 2>&1 || { echo "$1 is missing. try: $2" >&2; exit 1; }

@@ -5,27 +5,28 @@
 
 use kvasir_tests::sim::{Story, hunt};
 
-/// How many of the seeds a run takes, 24 unless said.
+/// How many of the seeds a run takes, 4 unless said.
 fn seeds() -> u64 {
-    std::env::var("KVASIR_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(24)
+    std::env::var("KVASIR_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(4)
 }
 
 #[test]
 fn random_stories_break_no_rule() {
-    let found = hunt::hunt(0..seeds(), Story::random);
+    hunt::hunt(0..seeds(), Story::random).assert_good();
+}
+
+#[test]
+fn stories_with_every_kind_of_fault_break_no_rule() {
+    let found = hunt::hunt(0..24, Story::random);
     found.assert_good();
     assert!(found.least_overlap >= 20, "only {} % of some run met a fault", found.least_overlap);
-    if found.stories >= 10 {
-        assert_eq!(found.work.missing(), vec![], "what was never done was never tried");
-    }
-    if found.stories >= 24 {
-        let kinds = [
-            "crash", "pause", "slow", "disk", "full", "split", "oneway", "bridge", "swizzle",
-            "weather", "clock", "wipe", "empty", "rewind", "swap",
-        ];
-        for kind in kinds {
-            assert!(found.fired.contains_key(kind), "no {kind} in {} stories", found.stories);
-        }
+    assert_eq!(found.work.missing(), vec![], "what was never done was never tried");
+    let kinds = [
+        "crash", "pause", "slow", "disk", "full", "split", "oneway", "bridge", "swizzle",
+        "weather", "clock", "wipe", "empty", "rewind", "swap",
+    ];
+    for kind in kinds {
+        assert!(found.fired.contains_key(kind), "no {kind} in {} stories", found.stories);
     }
 }
 
