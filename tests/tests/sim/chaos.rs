@@ -12,7 +12,12 @@ fn seeds() -> u64 {
 
 #[test]
 fn random_stories_break_no_rule() {
-    hunt::hunt(0..seeds(), Story::random).assert_good();
+    let found = hunt::hunt(0..seeds(), Story::random);
+    found.assert_good();
+    assert!(found.least_overlap >= 20, "only {} % of some run met a fault", found.least_overlap);
+    if found.stories >= 10 {
+        assert_eq!(found.work.missing(), vec![], "what was never done was never tried");
+    }
 }
 
 #[test]

@@ -27,7 +27,7 @@ pub const HELP: &str = "\
 kvasir-bench cluster: three nodes of Kvasir and three of etcd
   --quick          one run over few keys
   --interleave     all clusters run at once, and are asked in turns of 0.2 s: compares processor
-                   time within a few per cent; no node dies, and no calls are counted
+                   time with less noise; no row of new keys or of a dead node, and no count of calls
   --runs N         runs, 3 if not said (1 with --quick)
   --systems A,B    of kvasir, etcd, etcd-leader (all connections at the leader), etcd-streams (many
                    requests on few connections), kvasir-tls (all connections encrypted); the first
