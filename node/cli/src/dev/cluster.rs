@@ -102,7 +102,8 @@ impl Cluster {
         for number in &numbers {
             self.start(*number).await?;
         }
-        eprintln!("starting {} nodes ...", numbers.len());
+        let nodes = if numbers.len() == 1 { "node" } else { "nodes" };
+        eprintln!("starting {} {nodes} ...", numbers.len());
         for number in &numbers {
             self.wait(*number, deadline, routes::STATUS).await?;
             self.ids[*number] = self.ask_id(*number).await?;
