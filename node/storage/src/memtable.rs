@@ -1,4 +1,4 @@
-//! Recent changes in memory: looked up by hash, walked in key order, read without a lock.
+//! Recent changes in memory: looked up by hash, walked in key order, with a lock for each key.
 //!
 //! Keys begin with a hash that is spread evenly. The memtable cuts the hashes into as many equal
 //! ranges as it will hold handfuls of keys, so that a lookup goes straight to a bucket of a few keys

@@ -1,19 +1,20 @@
 //! A handful of keys whose hashes lie close together, and all their versions.
 //!
 //! A short chain of chunks, each with the hashes of its keys side by side. A place in a chunk is claimed
-//! by counting up and written once; it never moves, so readers follow what is there without a lock and
-//! writers of different keys never wait for each other. Chunks beyond the first few would make lookups
+//! by counting up and never moves. Each has a lock of its own, held while one version is added or copied: nobody
+//! waits for the sake of another key. (A pointer of `arc_swap` needs no lock, but each store and each drop of one
+//! visits every thread of the process.) Chunks beyond the first few would make lookups
 //! linear: what does not fit into them goes into a sorted list. That happens only when hashes are not
 //! spread, as in a store that holds a small arc of the ring.
 
 use super::Version;
 use super::arena::Kept;
-use arc_swap::ArcSwapOption;
+use crate::guard::lock;
 use bytes::Bytes;
 use crossbeam_skiplist::SkipMap;
 use std::iter::successors;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 /// Keys in a chunk: their hashes fill a cache line.
 const CHUNK_KEYS: usize = 8;
@@ -34,24 +35,25 @@ struct Chunk {
     next: OnceLock<Next>,
     /// Places claimed; may count beyond the end.
     claimed: AtomicUsize,
-    keys: [OnceLock<Key>; CHUNK_KEYS],
+    keys: [Mutex<Option<Key>>; CHUNK_KEYS],
 }
 
 /// What stands behind a full chunk.
 enum Next {
     Chunk(Box<Chunk>),
-    Sorted(Box<SkipMap<Bytes, Key>>),
+    Sorted(Box<SkipMap<Bytes, Mutex<Key>>>),
 }
 
 /// A key and its versions: the first one in place, as most keys have no other. There are as many of these as there are keys
 /// in memory, so each byte here is one less for what people store.
+#[derive(Clone)]
 struct Key {
     /// The key, and behind it the value of the first version.
     entry: Bytes,
     key_bytes: u16,
     first: First,
     sequence: u64,
-    newest: ArcSwapOption<Newer>,
+    newest: Option<Arc<Newer>>,
 }
 
 /// Where the value of the first version is.
@@ -88,7 +90,7 @@ impl Key {
             (None, true) => First::Here,
             (None, false) => First::Erased,
         };
-        let key = Self { entry, key_bytes, first, sequence, newest: ArcSwapOption::empty() };
+        let mut key = Self { entry, key_bytes, first, sequence, newest: None };
         if apart.is_some() {
             key.push(Version { sequence, value: apart });
         }
@@ -99,9 +101,8 @@ impl Key {
         &self.entry[..usize::from(self.key_bytes)]
     }
 
-    fn push(&self, version: Version) {
-        let older = self.newest.load_full();
-        self.newest.store(Some(Arc::new(Newer { version, older })));
+    fn push(&mut self, version: Version) {
+        self.newest = Some(Arc::new(Newer { version, older: self.newest.take() }));
     }
 
     fn first(&self) -> Version {
@@ -111,22 +112,23 @@ impl Key {
     }
 
     fn newest(&self) -> Version {
-        match &*self.newest.load() {
+        match &self.newest {
             Some(newer) => newer.version.clone(),
             None => self.first(),
         }
     }
 
-    /// The key with its newest version up to a sequence number, if it had one by then.
-    fn as_of(&self, sequence: u64) -> Option<(Bytes, Version)> {
-        let newest = self.newest.load();
-        let mut newer = successors(newest.as_deref(), |newer| newer.older.as_deref());
+    /// The key with its newest version up to a sequence number, if it had one by then. Asked of a copy: many
+    /// versions may have come since, and are passed without the lock.
+    fn into_version(mut self, sequence: u64) -> Option<(Bytes, Version)> {
+        let mut newer = successors(self.newest.as_deref(), |newer| newer.older.as_deref());
         let version = match newer.find(|newer| newer.version.sequence <= sequence) {
             Some(newer) => newer.version.clone(),
             None if self.sequence <= sequence => self.first(),
             None => return None,
         };
-        Some((self.entry.slice(..usize::from(self.key_bytes)), version))
+        self.entry.truncate(self.key_bytes.into());
+        Some((self.entry, version))
     }
 }
 
@@ -135,15 +137,14 @@ impl Bucket {
     pub(super) fn insert(&self, hash: u64, kept: Kept, sequence: u64) {
         let mut chunk = self.first.get_or_init(Box::default);
         for depth in 1.. {
-            if let Some(known) = chunk.find(hash, kept.key()) {
+            if let Some(Some(known)) = chunk.find(hash, kept.key()).as_deref_mut() {
                 return known.push(kept.version(sequence));
             }
             if chunk.claimed.load(Ordering::Relaxed) < CHUNK_KEYS {
                 let place = chunk.claimed.fetch_add(1, Ordering::AcqRel);
                 if place < CHUNK_KEYS {
                     chunk.hashes[place].store(hash, Ordering::Release);
-                    // Claimed once, so written once.
-                    let _ = chunk.keys[place].set(Key::new(kept, sequence));
+                    *lock(&chunk.keys[place]) = Some(Key::new(kept, sequence));
                     return;
                 }
             }
@@ -151,10 +152,10 @@ impl Bucket {
                 Next::Chunk(next) => chunk = next,
                 Next::Sorted(list) => {
                     match list.get(kept.key()) {
-                        Some(known) => known.value().push(kept.version(sequence)),
+                        Some(known) => lock(known.value()).push(kept.version(sequence)),
                         None => {
                             let key = Bytes::copy_from_slice(kept.key());
-                            _ = list.insert(key, Key::new(kept, sequence));
+                            _ = list.insert(key, Mutex::new(Key::new(kept, sequence)));
                         }
                     }
                     return;
@@ -175,11 +176,13 @@ impl Bucket {
         let mut chunk = self.first.get()?;
         loop {
             if let Some(known) = chunk.find(hash, key) {
-                return Some(known.newest());
+                return known.as_ref().map(Key::newest);
             }
             match chunk.next.get()? {
                 Next::Chunk(next) => chunk = next,
-                Next::Sorted(list) => return list.get(key).map(|known| known.value().newest()),
+                Next::Sorted(list) => {
+                    return list.get(key).map(|known| lock(known.value()).newest());
+                }
             }
         }
     }
@@ -189,16 +192,17 @@ impl Bucket {
         let mut out = Vec::new();
         let mut next = self.first.get();
         while let Some(chunk) = next.take() {
-            for key in chunk.keys.iter().filter_map(OnceLock::get) {
+            for key in chunk.keys.iter().filter_map(|key| lock(key).clone()) {
                 if key.key() >= from {
-                    out.extend(key.as_of(sequence));
+                    out.extend(key.into_version(sequence));
                 }
             }
             match chunk.next.get() {
                 Some(Next::Chunk(behind)) => next = Some(behind),
                 Some(Next::Sorted(list)) => {
                     list.range(Bytes::copy_from_slice(from)..)
-                        .for_each(|key| out.extend(key.value().as_of(sequence)));
+                        .map(|key| lock(key.value()).clone())
+                        .for_each(|key| out.extend(key.into_version(sequence)));
                 }
                 None => {}
             }
@@ -209,16 +213,13 @@ impl Bucket {
 }
 
 impl Chunk {
-    fn find(&self, hash: u64, key: &[u8]) -> Option<&Key> {
-        for (place, known) in self.hashes.iter().enumerate() {
-            if known.load(Ordering::Acquire) == hash
-                && let Some(found) = self.keys[place].get()
-                && found.key() == key
-            {
-                return Some(found);
-            }
-        }
-        None
+    /// The place that holds a key.
+    fn find(&self, hash: u64, key: &[u8]) -> Option<MutexGuard<'_, Option<Key>>> {
+        let places = self.hashes.iter().zip(&self.keys);
+        places
+            .filter(|(known, _)| known.load(Ordering::Acquire) == hash)
+            .map(|(_, place)| lock(place))
+            .find(|place| place.as_ref().is_some_and(|known| known.key() == key))
     }
 }
 
