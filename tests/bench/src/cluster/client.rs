@@ -11,7 +11,7 @@ use super::stream::Stream;
 use crate::data::{Dice, Values};
 use crate::measure::Latencies;
 use rustix::buffer::spare_capacity;
-use rustix::event::{Timespec, epoll};
+use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
 use std::collections::VecDeque;
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
@@ -252,9 +252,7 @@ impl Client {
                 watch(now - begun);
                 self.tend(&mut run, now);
             }
-            let timeout = self.timeout(&run);
-            // An interrupted wait is a short one.
-            let _ = epoll::wait(&self.poll, spare_capacity(&mut events), Some(&timeout));
+            self.wait(&run, &mut events);
             for event in events.drain(..) {
                 self.receive(event.data.u64() as usize, &mut run);
             }
@@ -263,12 +261,17 @@ impl Client {
         run.measured
     }
 
-    fn timeout(&self, run: &Run) -> Timespec {
+    /// Until an answer comes, a request falls due or a tick is over. An interrupted wait is a short one.
+    fn wait(&self, run: &Run, events: &mut Vec<epoll::Event>) {
+        let timespec = |wait: Duration| Timespec { tv_sec: 0, tv_nsec: wait.subsec_nanos().into() };
         let mut wait = TICK;
         if !run.over && !self.free.is_empty() && matches!(run.pace, Pace::Open(_)) {
-            wait = wait.min(run.due.saturating_duration_since(Instant::now()));
+            // epoll rounds up to milliseconds: requests would leave late and in bunches.
+            let due = timespec(TICK.min(run.due.saturating_duration_since(Instant::now())));
+            let _ = poll(&mut [PollFd::new(&self.poll, PollFlags::IN)], Some(&due));
+            wait = Duration::ZERO;
         }
-        Timespec { tv_sec: 0, tv_nsec: i64::from(wait.subsec_nanos()) }
+        let _ = epoll::wait(&self.poll, spare_capacity(events), Some(&timespec(wait)));
     }
 
     /// Sends what is due as far as connections are free.

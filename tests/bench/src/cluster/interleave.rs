@@ -4,44 +4,109 @@
 //! a few per cent of processor time can be told. That time is counted over the whole row: what a cluster does while
 //! another is asked is its own. Rates and latencies are flattered by such pauses.
 
-use super::client::{Measured, Mix, Pace};
-use super::rows::{Course, Outcome};
+use super::client::{Client, Measured, Mix, Pace};
+use super::rows::{Course, FILL, Outcome, SETTLE};
 use super::servers::Servers;
-use super::usage;
+use super::usage::{self, Usage};
 use std::time::Duration;
 
-const TURNS_A_SECOND: u32 = 5;
+const TURN: Duration = Duration::from_millis(200);
+
+type Cluster<'a> = (Course<'a>, Servers);
 
 /// Fills the clusters and goes through the rows: of each row what each cluster did.
-pub fn rows(clusters: &[(Course<'_>, Servers)]) -> Result<Vec<Vec<Outcome>>, String> {
+pub fn rows(clusters: &[Cluster<'_>]) -> Result<Vec<Vec<Outcome>>, String> {
     let Some((first, _)) = clusters.first() else { return Ok(Vec::new()) };
-    for (course, servers) in clusters {
-        course.fill(servers)?;
+    let mut rows = vec![fill(clusters, first)?];
+    for (name, mix, pace) in first.steady_rows() {
+        rows.push(row(clusters, first, &name, (mix, pace))?);
     }
-    let rows = first.steady_rows().into_iter();
-    rows.map(|(name, mix, pace)| row(clusters, &name, (mix, pace), first.scale.seconds)).collect()
+    Ok(rows)
+}
+
+fn fill(clusters: &[Cluster<'_>], course: &Course<'_>) -> Result<Vec<Outcome>, String> {
+    let (mut clients, before) = (clients(clusters, FILL)?, used(clusters));
+    let measured = in_turns(
+        &mut clients,
+        |client| client.run(Mix::Fill, Pace::Closed, TURN, &mut |_| ()),
+        |so_far| so_far.failed > 0 || so_far.done >= course.scale.keys,
+    );
+    measured.iter().try_for_each(|measured| course.check_filled(measured))?;
+    // Else the cluster that was full first would be the only one whose last merges count.
+    for (_, servers) in clusters {
+        usage::settle(&servers.pids(), SETTLE);
+    }
+    Ok(outcomes(clusters, FILL, &before, &measured))
 }
 
 fn row(
-    clusters: &[(Course<'_>, Servers)],
+    clusters: &[Cluster<'_>],
+    course: &Course<'_>,
     name: &str,
     (mix, pace): (Mix, Pace),
-    seconds: u64,
 ) -> Result<Vec<Outcome>, String> {
-    let mut loads = Vec::new();
-    for (course, servers) in clusters {
-        let mut client = course.client(servers, name)?;
-        client.run(mix, pace, Duration::from_secs(course.scale.warm_up), &mut |_| ());
-        loads.push((client, usage::of(&servers.pids()), Measured::default()));
-    }
-    let turn = Duration::from_secs(1) / TURNS_A_SECOND;
-    for _ in 0..seconds * u64::from(TURNS_A_SECOND) {
-        for (client, _, measured) in &mut loads {
-            measured.append(client.run(mix, pace, turn, &mut |_| ()));
+    let mut clients = clients(clusters, name)?;
+    let mut ask = |seconds| {
+        let turn = |client: &mut Client| client.run(mix, pace, TURN, &mut |_| ());
+        in_turns(&mut clients, turn, |so_far| so_far.took >= Duration::from_secs(seconds))
+    };
+    ask(course.scale.warm_up);
+    let before = used(clusters);
+    Ok(outcomes(clusters, name, &before, &ask(course.scale.seconds)))
+}
+
+/// Gives one client after the other a turn, until each has had enough.
+fn in_turns<C>(
+    clients: &mut [C],
+    mut turn: impl FnMut(&mut C) -> Measured,
+    is_enough: impl Fn(&Measured) -> bool,
+) -> Vec<Measured> {
+    let mut measured: Vec<Measured> = clients.iter().map(|_| Measured::default()).collect();
+    while !measured.iter().all(&is_enough) {
+        for (client, so_far) in clients.iter_mut().zip(&mut measured) {
+            if !is_enough(so_far) {
+                so_far.append(turn(client));
+            }
         }
     }
-    let outcomes = clusters.iter().zip(&loads).map(|((course, servers), (_, before, measured))| {
-        course.outcome(name, servers, before, measured)
-    });
-    Ok(outcomes.collect())
+    measured
+}
+
+fn clients(clusters: &[Cluster<'_>], row: &str) -> Result<Vec<Client>, String> {
+    clusters.iter().map(|(course, servers)| course.client(servers, row)).collect()
+}
+
+fn used(clusters: &[Cluster<'_>]) -> Vec<Usage> {
+    clusters.iter().map(|(_, servers)| usage::of(&servers.pids())).collect()
+}
+
+fn outcomes(
+    clusters: &[Cluster<'_>],
+    row: &str,
+    before: &[Usage],
+    measured: &[Measured],
+) -> Vec<Outcome> {
+    let each = clusters.iter().zip(before).zip(measured);
+    each.map(|(((course, servers), before), measured)| {
+        course.outcome(row, servers, before, measured)
+    })
+    .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_alternate_and_the_slower_one_ends_alone() {
+        let mut order = String::new();
+        let turn = |&mut (name, done): &mut (char, u64)| {
+            order.push(name);
+            Measured { done, took: TURN, ..Measured::default() }
+        };
+        let measured = in_turns(&mut [('a', 6), ('b', 3)], turn, |so_far| so_far.done >= 12);
+        assert_eq!(order, "ababbb");
+        let sums: Vec<_> = measured.iter().map(|one| (one.done, one.took)).collect();
+        assert_eq!(sums, [(12, 2 * TURN), (12, 4 * TURN)]);
+    }
 }

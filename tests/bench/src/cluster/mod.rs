@@ -27,7 +27,7 @@ pub const HELP: &str = "\
 kvasir-bench cluster: three nodes of Kvasir and three of etcd
   --quick          one run over few keys
   --interleave     all clusters run at once, and are asked in turns of 0.2 s: compares processor
-                   time with less noise; no row of new keys or of a dead node, and no count of calls
+                   time with less noise; no row of a dead node, and no count of calls
   --runs N         runs, 3 if not said (1 with --quick)
   --systems A,B    of kvasir, etcd, etcd-leader (all connections at the leader), etcd-streams (many
                    requests on few connections), kvasir-tls (all connections encrypted); the first
@@ -37,7 +37,8 @@ kvasir-bench cluster: three nodes of Kvasir and three of etcd
   --keys N         so many keys
   --seconds N      length of a row
   --kvasir FILE    the program, target/dist/kvasir if not said
-  --before FILE    another program of Kvasir: the two are measured in turns, and nothing else
+  --before FILE    another program of Kvasir: the two are measured in turns, and of the
+                   other systems those that --systems names
   --etcd FILE      the program, etcd if not said
   --dir DIR        where a directory for the clusters is made and removed (the temporary one if not said)
   --out FILE       write the table there too
@@ -75,7 +76,7 @@ struct Wish {
     rates: Rates,
     programs: Programs,
     /// The program of the system [`BEFORE`].
-    before: PathBuf,
+    before: Option<PathBuf>,
     dir: PathBuf,
     out: Option<PathBuf>,
     journal: Option<PathBuf>,
@@ -89,16 +90,17 @@ impl Wish {
             scale: if quick { QUICK } else { WHOLE },
             runs: if quick { 1 } else { 3 },
             interleave: args.iter().any(|word| word == "--interleave"),
-            systems: SYSTEMS[..3].to_vec(),
+            systems: Vec::new(),
             rows: String::new(),
             rates: RATES,
             programs: Programs { kvasir: "target/dist/kvasir".into(), etcd: "etcd".into() },
-            before: PathBuf::new(),
+            before: None,
             dir: std::env::temp_dir(),
             out: None,
             journal: None,
             title: String::new(),
         };
+        let mut named = None;
         let mut args = args.iter().filter(|word| *word != "--quick" && *word != "--interleave");
         while let Some(word) = args.next() {
             let value =
@@ -107,15 +109,13 @@ impl Wish {
                 || value.parse::<u64>().ok().filter(|n| *n > 0).ok_or(format!("{word} {value}"));
             match word.as_str() {
                 "--runs" => wish.runs = u32::try_from(number()?).map_err(|e| e.to_string())?,
-                "--systems" => wish.systems = systems(value)?,
+                "--systems" => named = Some(systems(value)?),
                 "--rows" => wish.rows = value.into(),
                 "--rates" => wish.rates = rates(value)?,
                 "--keys" => wish.scale.keys = number()?,
                 "--seconds" => wish.scale.seconds = number()?,
                 "--kvasir" => wish.programs.kvasir = value.into(),
-                "--before" => {
-                    (wish.before, wish.systems) = (value.into(), vec![SYSTEMS[0], BEFORE]);
-                }
+                "--before" => wish.before = Some(value.into()),
                 "--etcd" => wish.programs.etcd = value.into(),
                 "--dir" => wish.dir = value.into(),
                 "--out" => wish.out = Some(value.into()),
@@ -124,6 +124,9 @@ impl Wish {
                 other => return Err(format!("{other} is unknown")),
             }
         }
+        let usual = if wish.before.is_some() { &SYSTEMS[..1] } else { &SYSTEMS[..3] };
+        wish.systems = named.unwrap_or_else(|| usual.to_vec());
+        wish.systems.extend(wish.before.is_some().then_some(BEFORE));
         if wish.interleave && wish.journal.is_some() {
             return Err("interleaved runs keep no journal. try: leave --journal out".into());
         }
@@ -137,8 +140,8 @@ impl Wish {
 
     fn programs(&self, system: System) -> Programs {
         let mut programs = self.programs.clone();
-        if system == BEFORE {
-            programs.kvasir.clone_from(&self.before);
+        if let (BEFORE, Some(before)) = (system, &self.before) {
+            programs.kvasir.clone_from(before);
         }
         programs
     }
@@ -291,7 +294,9 @@ mod tests {
         assert_eq!(wish.rates, Rates { puts: 1, gets: 2, both: 3 });
         let wish = parse(&["--kvasir", "new", "--before", "old"]).unwrap();
         let names: Vec<&str> = wish.systems.iter().map(|system| system.name).collect();
-        assert_eq!((names, wish.before), (vec!["kvasir", "before"], "old".into()));
+        assert_eq!((names, wish.before), (vec!["kvasir", "before"], Some("old".into())));
+        let wish = parse(&["--before", "old", "--systems", "kvasir,etcd"]).unwrap();
+        assert_eq!(wish.systems, [SYSTEMS[0], SYSTEMS[1], BEFORE]);
         assert!(parse(&["--interleave", "--runs", "2"]).unwrap().interleave);
         for wrong in [
             &["--systems", "redis"][..],

@@ -176,7 +176,9 @@ pub struct Course<'a> {
 }
 
 /// After a load and after a node came back.
-const SETTLE: Duration = Duration::from_secs(60);
+pub const SETTLE: Duration = Duration::from_secs(60);
+/// The first row.
+pub const FILL: &str = "puts of new keys, closed loop";
 
 impl Course<'_> {
     /// Goes through the rows with a cluster in `dir`, which is made and removed.
@@ -235,17 +237,22 @@ impl Course<'_> {
         Client::connect(aim, salt)
     }
 
-    pub fn fill(&self, servers: &Servers) -> Result<Outcome, String> {
-        let row = "puts of new keys, closed loop";
-        let mut client = self.client(servers, row)?;
+    fn fill(&self, servers: &Servers) -> Result<Outcome, String> {
+        let mut client = self.client(servers, FILL)?;
         let (before, hour) = (usage::of(&servers.pids()), Duration::from_secs(3_600));
         let measured = client.run(Mix::Fill, Pace::Closed, hour, &mut |_| ());
+        self.check_filled(&measured)?;
+        let outcome = self.outcome(FILL, servers, &before, &measured);
+        usage::settle(&servers.pids(), SETTLE);
+        Ok(outcome)
+    }
+
+    /// An error unless every key was put.
+    pub fn check_filled(&self, measured: &Measured) -> Result<(), String> {
         if measured.failed > 0 || measured.done < self.scale.keys {
             return Err(format!("{} of {} keys were put", measured.done, self.scale.keys));
         }
-        let outcome = self.outcome(row, servers, &before, &measured);
-        usage::settle(&servers.pids(), SETTLE);
-        Ok(outcome)
+        Ok(())
     }
 
     fn row(&self, servers: &Servers, row: &str, mix: Mix, pace: Pace) -> Result<Outcome, String> {

@@ -2,7 +2,7 @@
 //!
 //! Ratios are taken within each run, and the median, the least and the greatest of them are given.
 
-use super::rows::Outcome;
+use super::rows::{BEFORE, Outcome};
 use crate::report::{Entry, grouped, median};
 use std::fmt::Write;
 
@@ -64,6 +64,11 @@ fn spread(ratios: Vec<f64>) -> String {
 
 /// The tables in Markdown.
 pub fn markdown(entries: &[Entry<Outcome>], systems: &[&str]) -> String {
+    let is_other: fn(&str) -> bool = |name| ![OURS, ENCRYPTED, BEFORE.name].contains(&name);
+    let is_before: fn(&str) -> bool = |name| name == BEFORE.name;
+    // Where no other store was measured, the program before is the peer.
+    let has_others = systems.iter().copied().any(is_other);
+    let is_peer = if has_others { is_other } else { is_before };
     let mut out = String::new();
     let heads: Vec<String> = systems.iter().map(|name| format!("{name}, op/s")).collect();
     let _ = writeln!(
@@ -77,7 +82,7 @@ pub fn markdown(entries: &[Entry<Outcome>], systems: &[&str]) -> String {
             median(figures(entries, row, name, |o| o.rate)).map_or("-".into(), grouped)
         };
         let rates: Vec<String> = systems.iter().map(rate).collect();
-        let of = |better, of| spread(ratios(entries, (row, |name| name != ENCRYPTED), better, of));
+        let of = |better, of| spread(ratios(entries, (row, is_peer), better, of));
         let _ = writeln!(
             out,
             "| {row} | {} | {} | {} | {} |",
@@ -88,14 +93,22 @@ pub fn markdown(entries: &[Entry<Outcome>], systems: &[&str]) -> String {
         );
     }
     costs(entries, systems, &mut out);
+    if has_others && systems.contains(&BEFORE.name) {
+        prices(entries, "CPU before: times that of now", is_before, &mut out);
+    }
     if systems.contains(&ENCRYPTED) {
-        let _ = writeln!(out, "\n| row | CPU with TLS: times that without |\n|---|---|");
-        for row in rows(entries) {
-            let price = ratios(entries, (row, |name| name == ENCRYPTED), Better::Lower, |o| o.cpu);
-            let _ = writeln!(out, "| {row} | {} |", spread(price));
-        }
+        prices(entries, "CPU with TLS: times that without", |name| name == ENCRYPTED, &mut out);
     }
     out
+}
+
+/// The processor time of another Kvasir, times ours.
+fn prices(entries: &[Entry<Outcome>], head: &str, other: fn(&str) -> bool, out: &mut String) {
+    let _ = writeln!(out, "\n| row | {head} |\n|---|---|");
+    for row in rows(entries) {
+        let price = ratios(entries, (row, other), Better::Lower, |o| o.cpu);
+        let _ = writeln!(out, "| {row} | {} |", spread(price));
+    }
 }
 
 fn figures(
@@ -178,13 +191,22 @@ mod tests {
     }
 
     #[test]
-    fn encryption_has_a_price_and_is_no_peer() {
-        let mut entries = [("kvasir", 400.0), ("kvasir-tls", 350.0), ("etcd", 100.0)]
-            .map(|(name, rate)| entry(0, name, rate, 1.0));
-        entries[1].outcome.cpu *= 1.25;
-        let text = markdown(&entries, &["kvasir", "kvasir-tls", "etcd"]);
-        assert!(text.contains("| s: puts | 400 | 350 | 100 | 4.00 "), "{text}");
-        assert!(text.ends_with("| s: puts | 1.25 (1.25 to 1.25) |\n"), "{text}");
+    fn another_kvasir_has_a_price_and_is_no_peer_beside_etcd() {
+        for other in ["kvasir-tls", "before"] {
+            let mut entries = [("kvasir", 400.0), (other, 350.0), ("etcd", 100.0)]
+                .map(|(name, rate)| entry(0, name, rate, 1.0));
+            entries[1].outcome.cpu *= 1.25;
+            let text = markdown(&entries, &["kvasir", other, "etcd"]);
+            assert!(text.contains("| s: puts | 400 | 350 | 100 | 4.00 "), "{text}");
+            assert!(text.ends_with("| s: puts | 1.25 (1.25 to 1.25) |\n"), "{text}");
+        }
+    }
+
+    #[test]
+    fn alone_the_program_before_is_the_peer() {
+        let entries = [entry(0, "kvasir", 400.0, 1.0), entry(0, "before", 200.0, 1.0)];
+        let text = markdown(&entries, &["kvasir", "before"]);
+        assert!(text.contains("| s: puts | 400 | 200 | 2.00 "), "{text}");
     }
 
     #[test]
