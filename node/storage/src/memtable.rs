@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_and_writers_do_not_block_each_other() {
+    fn a_reader_beside_writers_never_goes_back() {
         let memtable = Memtable::new(1 << 20);
         std::thread::scope(|scope| {
             for writer in 0..2u64 {
