@@ -1,6 +1,6 @@
 # The image of `kvasir`: one static binary, nothing else. From the top of the checkout:
 #   docker build -f node/Dockerfile -t localhost/kvasir:dev .
-# With --build-arg PGO=false it is compiled once instead of twice, and is slower: see node/pgo/build.
+# With --build-arg PGO=false it is compiled once instead of twice, and runs slower: see node/pgo/build.
 # A binary that is built already takes the place of the first stage (tests/kube/images makes one):
 #   docker build -f node/Dockerfile -t localhost/kvasir:dev --build-context build=FOLDER .
 ARG RUST=1.90
