@@ -72,7 +72,8 @@ impl Coordinate {
     ) {
         // Whoever answers reads as well leaves hints for those that missed the write.
         let reads = |node: &NodeId| plan.readers().iter().any(|reader| reader.node == *node);
-        nodes.sort_by_cached_key(|node| (!reads(node), self.learned.class(*node)));
+        let class = self.learned.classes();
+        nodes.sort_by_cached_key(|node| (!reads(node), class(*node)));
         let crossing = Crossing {
             this: self.clone(),
             plan: plan.clone(),

@@ -129,9 +129,10 @@ impl Learned {
         owners.into_iter().map(|owner| owner.node).collect()
     }
 
-    /// How slow an owner is, as [`Speeds::class`] has it.
-    pub(super) fn class(&self, node: NodeId) -> u32 {
-        self.speeds.borrow_mut().class(node, self.now_ms())
+    /// How slow each owner is now, as [`Speeds::class`] has it.
+    pub(super) fn classes(&self) -> impl Fn(NodeId) -> u32 {
+        let now_ms = self.now_ms();
+        move |node| self.speeds.borrow_mut().class(node, now_ms)
     }
 
     /// How long to wait for these before one more is asked.

@@ -134,3 +134,25 @@ fn what_clients_ask_at_the_same_moment_costs_the_others_one_frame() {
         assert!(long >= alone as f64, "long values hold each other up: {long} calls");
     });
 }
+
+#[test]
+fn keys_that_are_read_together_cost_one_call() {
+    const ROUNDS: u32 = 100;
+    run(async {
+        let sim = Sim::formed(47, 3, 3, &[]).await;
+        let (server, http) = (sim.servers()[0].clone(), sim.client(Duration::from_secs(30)));
+        put_all(&http, &server, 10).await;
+        let item = |key| format!(r#"{{"op": "get", "bucket": "b", "key": "{key}"}}"#) + "\n";
+        let items: String = (0..8).map(item).collect();
+        let before = counter(&sim, 0, "kvasir_peer_calls_total").await;
+        for _ in 0..ROUNDS {
+            let mut batch = Ask::new(Method::POST, "/v1/batch?r=quorum");
+            batch.body = items.clone().into();
+            let answer = http.ask(&server, batch).await.expect("an answer").text();
+            assert_eq!(answer.matches("value_b64").count(), 8, "{answer}");
+        }
+        // Gossip calls too, and a slow owner is hedged.
+        let calls = counter(&sim, 0, "kvasir_peer_calls_total").await - before;
+        assert!(calls < 1.3 * f64::from(ROUNDS), "{calls} calls for {ROUNDS} batches");
+    });
+}

@@ -1,7 +1,6 @@
 //! Reads: this node's own copies, compared with the digests of as many others as the level wants.
 
 use std::cell::RefCell;
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -12,6 +11,7 @@ use kvasir_core::id::NodeId;
 use kvasir_core::quorum::Level;
 use kvasir_core::version::{Record, SiblingSet};
 use kvasir_storage::{ReadError, Ticket};
+use smallvec::SmallVec;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Calm, Others, Place};
@@ -65,6 +65,21 @@ type Reading = Ticket<Result<Option<Bytes>, ReadError>>;
 
 /// Keys by their places among those that are compared, and their numbers.
 type Which = Vec<(usize, usize)>;
+
+/// The other owners of a key, the one to ask first at the end: the fastest by `class`, and of equally fast ones those who are
+/// `asked` for other keys anyway, since a frame costs many times what a key in it does. The first `missing` are added to them.
+fn in_order(
+    others: &[NodeId],
+    class: impl Fn(NodeId) -> u32,
+    missing: usize,
+    asked: &mut BTreeSet<NodeId>,
+) -> Others {
+    let ranked = others.iter().map(|node| ((class(*node), !asked.contains(node)), *node));
+    let mut ranked: SmallVec<[_; 2]> = ranked.collect();
+    ranked.sort_by_key(|(rank, _)| *rank);
+    asked.extend(ranked.iter().take(missing).map(|(_, node)| node));
+    ranked.iter().rev().map(|(_, node)| *node).collect()
+}
 
 /// Whom to ask next, and for which keys: so many for each as `count` says, and are left.
 fn next(
@@ -120,6 +135,7 @@ impl Calm<'_> {
             wanted.try_fold(0, |most, wanted| Some(wanted?.max(most)))?.checked_sub(1)
         };
         let mut comparing = Vec::with_capacity(reading.len());
+        let (class, mut asked) = (self.this.learned.classes(), BTreeSet::new());
         for (number, read) in reading {
             let (place, found) = (keys[number], read.await);
             let held = found.as_ref().ok().cloned().flatten();
@@ -139,21 +155,12 @@ impl Calm<'_> {
                 set,
                 told: false,
                 open: 0,
-                others: self.by_speed(&place.others),
+                others: in_order(&place.others, &class, missing.unwrap_or(0), &mut asked),
             });
         }
         drop(pass);
         self.compare(keys, &mut comparing, tell).await;
         comparing.iter_mut().for_each(|one| one.tell(tell));
-    }
-
-    /// Nodes with the fastest last, from where they are taken.
-    fn by_speed(&self, others: &[NodeId]) -> Others {
-        let mut others: Others = others.iter().rev().copied().collect();
-        if others.len() > 1 {
-            others.sort_by_key(|node| Reverse(self.this.learned.class(*node)));
-        }
-        others
     }
 
     /// Asks as many others as it takes for what they hold, and one more where they are slower than usual; all of them when
@@ -243,5 +250,31 @@ fn digests(said: Result<Reply, Refusal>) -> Vec<Option<[u8; 16]>> {
         Ok(Reply::Digest(digest)) => vec![digest],
         Ok(Reply::Digests(digests)) => digests,
         _ => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn nodes() -> [NodeId; 4] {
+        [1, 2, 3, 4].map(|byte| NodeId::from_bytes([byte; 16]))
+    }
+
+    #[test]
+    fn keys_that_are_read_together_ask_the_same_owners() {
+        let ([a, b, c, d], mut asked) = (nodes(), BTreeSet::new());
+        let first = [[b, a], [a, b], [c, d], [a, c], [d, b]]
+            .map(|others| in_order(&others, |_| 0, 1, &mut asked).pop().unwrap());
+        assert_eq!(first, [b, b, c, c, b]);
+    }
+
+    #[test]
+    fn a_slow_owner_comes_last_though_it_is_asked_for_another_key() {
+        let [slow, b, c, d] = nodes();
+        let mut asked = BTreeSet::from([slow, d]);
+        let order = in_order(&[slow, b, c, d], |node| u32::from(node == slow), 2, &mut asked);
+        assert_eq!(order[..], [slow, c, b, d]);
+        assert_eq!(asked, BTreeSet::from([slow, b, d]));
     }
 }
