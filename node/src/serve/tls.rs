@@ -66,13 +66,11 @@ pub async fn follow(tls: Arc<Tls>) {
         };
         tls.figures.reload_failed.store(failed.is_some(), Relaxed);
         // Files that are being replaced do not fit together for a moment: only what lasts is told, and once.
-        match &failed {
-            Some(error) if last.as_ref() == Some(error) && !told => {
-                tracing::error!(error, "the last certificates stay in force");
-                told = true;
-            }
-            Some(_) => {}
-            None => told = false,
+        if failed != last {
+            told = false;
+        } else if let Some(error) = failed.as_ref().filter(|_| !told) {
+            tracing::error!(error, "the last certificates stay in force");
+            told = true;
         }
         last = failed;
     }

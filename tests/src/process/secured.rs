@@ -31,7 +31,7 @@ pub fn authority() -> Authority {
 
 impl Cluster {
     /// Where a node has its certificates.
-    fn certificates(&self, node: usize) -> PathBuf {
+    pub fn certificates(&self, node: usize) -> PathBuf {
         self.dir().join(format!("tls-{node}"))
     }
 

@@ -1,7 +1,7 @@
 //! From plain connections to encrypted ones and back, and from one CA to another while a node is down: clients write
-//! and read all the time, and no request fails.
+//! and read all the time, and no request fails. Files that cannot be used change nothing, and are reported.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use hyper::Method;
 use kvasir_certificates::Authority;
@@ -127,5 +127,42 @@ fn a_cluster_changes_over_and_changes_its_ca_and_nobody_is_refused() {
         assert_eq!(failed.next(), None);
         let demand = Demand { operations: 5 * ENOUGH, ok_percent: 90, settled_keys: KEYS as usize };
         load.judged(&cluster, demand).await.assert_good();
+    });
+}
+
+#[test]
+fn each_file_that_cannot_be_used_is_reported_and_the_last_certificates_stay() {
+    run(async {
+        let (ca, mut cluster) = (authority(), Cluster::on_three());
+        cluster.secure(0);
+        cluster.certify(0, 80, &ca, &[&ca]);
+        cluster.turn(0, &levels("require", "require"));
+        cluster.spawn(0);
+        cluster.until_live(0).await;
+        let failed = || cluster.metric(0, "kvasir_tls_reload_failed");
+        assert_eq!(failed().await, 0.0);
+        let folder = cluster.certificates(0);
+        let mut broken = None;
+        for name in ["tls.key", "ca.crt"] {
+            // The next is broken before the last is mended: the node never sees sound files between them.
+            let sound = std::fs::read(folder.join(name)).expect("a file");
+            std::fs::write(folder.join(name), "not PEM").expect("a file");
+            if let Some((name, sound)) = broken.replace((name, sound)) {
+                std::fs::write(folder.join(name), sound).expect("a file");
+            }
+            let until = Instant::now() + PATIENCE;
+            let tells = |line: &str| line.contains("stay in force") && line.contains(name);
+            while !cluster.log(0).lines().any(tells) {
+                assert!(Instant::now() < until, "nothing of {name} in {}", cluster.log(0));
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+            assert_eq!(failed().await, 1.0);
+            assert_eq!(plainly(&cluster).await, 400, "the port still wants TLS");
+        }
+        certify(&cluster, (&[0], 81), &ca, &[&ca]).await;
+        let until = Instant::now() + PATIENCE;
+        while failed().await != 0.0 {
+            assert!(Instant::now() < until, "the gauge stays at 1");
+        }
     });
 }
