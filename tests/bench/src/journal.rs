@@ -98,7 +98,7 @@ mod tests {
             micros: [1.0; 3],
             resident: 1,
             disk: 1,
-            amplification: 1.0,
+            amplification: [1.0, 2.0],
             cpu: 1.0,
         };
         let journal = Journal::<Outcome>::open(&path).unwrap();

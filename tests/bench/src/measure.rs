@@ -78,9 +78,10 @@ fn figure(file: &str, name: &str) -> u64 {
     line.and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(0)
 }
 
-/// Bytes that this process gave to write calls since its start: log, flushes and compactions alike.
-pub fn written() -> u64 {
-    figure("/proc/self/io", "wchar:")
+/// Bytes that this process wrote since its start, log, flushes and compactions alike: those that it gave to write calls, and
+/// those that Linux charges it with for the disk. That takes whole pages, and the same page again with each sync.
+pub fn written() -> [u64; 2] {
+    ["wchar:", "write_bytes:"].map(|name| figure("/proc/self/io", name))
 }
 
 /// Forgets the largest resident size so far.
@@ -162,7 +163,7 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("kvasir-bench-test-{}", std::process::id()));
         std::fs::create_dir_all(dir.join("in")).unwrap();
         std::fs::write(dir.join("in/file"), vec![1; 100_000]).unwrap();
-        assert!(written() >= before + 100_000 && peak_resident() > 1 << 20);
+        assert!(written()[0] >= before[0] + 100_000 && peak_resident() > 1 << 20);
         std::fs::File::open(dir.join("in/file")).unwrap().sync_all().unwrap();
         assert!(disk_bytes(&dir) >= 100_000);
         std::fs::remove_dir_all(dir).unwrap();

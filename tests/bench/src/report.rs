@@ -117,9 +117,9 @@ impl Report {
     fn costs(&self, engines: &[String], out: &mut String) {
         let _ = writeln!(
             out,
-            "\n| row | engine | p50 µs | p99 µs | p99.9 µs | CPU µs/op | RSS MB | disk MB | written/put |"
+            "\n| row | engine | p50 µs | p99 µs | p99.9 µs | CPU µs/op | RSS MB | disk MB | written/put | to disk/put |"
         );
-        let _ = writeln!(out, "|---|---|---:|---:|---:|---:|---:|---:|---:|");
+        let _ = writeln!(out, "|---|---|---:|---:|---:|---:|---:|---:|---:|---:|");
         for row in self.rows() {
             for engine in engines {
                 let middle = |of: fn(&Outcome) -> f64| median(self.figures(row, engine, of));
@@ -128,13 +128,14 @@ impl Report {
                 let (p50, p99) = (cell(|o| o.micros[0]), cell(|o| o.micros[1]));
                 let (p999, cpu) = (cell(|o| o.micros[2]), cell(|o| o.cpu));
                 let disk = cell(|o| o.disk as f64 / 1e6);
-                let written = match cell(|o| o.amplification) {
+                let written = [cell(|o| o.amplification[0]), cell(|o| o.amplification[1])];
+                let [written, to_disk] = written.map(|figure| match figure {
                     0.0 => "-".to_string(),
                     figure => format!("{figure:.2}"),
-                };
+                });
                 let _ = writeln!(
                     out,
-                    "| {row} | {engine} | {p50:.1} | {p99:.1} | {p999:.1} | {cpu:.2} | {resident:.0} | {disk:.0} | {written} |"
+                    "| {row} | {engine} | {p50:.1} | {p99:.1} | {p999:.1} | {cpu:.2} | {resident:.0} | {disk:.0} | {written} | {to_disk} |"
                 );
             }
         }
@@ -152,7 +153,7 @@ mod tests {
             micros: [1.0, 2.0, 3.0],
             resident: 5_000_000,
             disk: 7_000_000,
-            amplification: 0.0,
+            amplification: [0.0; 2],
             cpu: 0.5,
         };
         Entry { run, engine: engine.into(), outcome }
@@ -173,7 +174,10 @@ mod tests {
         let engines = ["kvasir", "rocksdb", "fjall"].map(String::from);
         let text = report.markdown(&engines);
         assert!(text.contains("| s: get | 120 | 100 | 80.00 | 1.20 (0.50 to 3.00) |"), "{text}");
-        assert!(text.contains("| s: get | fjall | 1.0 | 2.0 | 3.0 | 0.50 | 5 | 7 | - |"), "{text}");
+        assert!(
+            text.contains("| s: get | fjall | 1.0 | 2.0 | 3.0 | 0.50 | 5 | 7 | - | - |"),
+            "{text}"
+        );
     }
 
     #[test]

@@ -56,8 +56,9 @@ pub struct Outcome {
     pub resident: u64,
     /// Bytes of the store's files after the row.
     pub disk: u64,
-    /// Bytes written by the process for each byte put, background work included; 0 without puts.
-    pub amplification: f64,
+    /// Bytes written by the process for each byte put, background work included, in both counts of
+    /// [`measure::written`]; 0 without puts.
+    pub amplification: [f64; 2],
     /// Processor time of the whole process in microseconds for each operation: what is left to
     /// compare by where something else keeps the machine busy.
     pub cpu: f64,
@@ -67,8 +68,8 @@ impl Line for Outcome {
     fn line(&self) -> String {
         let [a, b, c] = self.micros;
         let (rate, resident, disk, cpu) = (self.rate, self.resident, self.disk, self.cpu);
-        let (row, written) = (&self.row, self.amplification);
-        format!("{row}\t{rate}\t{a}\t{b}\t{c}\t{resident}\t{disk}\t{written}\t{cpu}")
+        let (row, [written, to_disk]) = (&self.row, self.amplification);
+        format!("{row}\t{rate}\t{a}\t{b}\t{c}\t{resident}\t{disk}\t{written}\t{cpu}\t{to_disk}")
     }
 
     fn parse(line: &str) -> Option<Self> {
@@ -80,7 +81,7 @@ impl Line for Outcome {
             micros: [number(2)?, number(3)?, number(4)?],
             resident: number(5)? as u64,
             disk: number(6)? as u64,
-            amplification: number(7)?,
+            amplification: [number(7)?, number(9)?],
             cpu: number(8)?,
         })
     }
@@ -185,7 +186,7 @@ impl Course<'_> {
         let bytes = self.scale.value_bytes;
         let timed = timed(threads, count, limit, self.seed, bytes, operation);
         let mut resident = measure::peak_resident();
-        let mut amplification = 0.0;
+        let mut amplification = [0.0; 2];
         if timed.puts > 0 {
             store.flush();
             if !measure::settle() {
@@ -193,12 +194,20 @@ impl Course<'_> {
             }
             resident = resident.max(measure::peak_resident());
             let put = timed.puts * (KEY_BYTES + bytes) as u64;
-            amplification = (measure::written() - before) as f64 / put as f64;
+            let after = measure::written();
+            amplification = [0, 1].map(|count| (after[count] - before[count]) as f64 / put as f64);
         }
         self.tell(row, "main", &timed, resident, amplification);
     }
 
-    fn tell(&mut self, row: &str, dir: &str, timed: &Timed, resident: u64, amplification: f64) {
+    fn tell(
+        &mut self,
+        row: &str,
+        dir: &str,
+        timed: &Timed,
+        resident: u64,
+        amplification: [f64; 2],
+    ) {
         let at = |part| timed.latencies.at(part);
         let (row, operations) = (self.full_name(row), timed.latencies.total() as f64);
         let disk = measure::disk_bytes(&self.path(dir));
@@ -373,7 +382,7 @@ impl Course<'_> {
             store.close();
         }
         let timed = Timed { latencies, took, cpu, puts: 0 };
-        self.tell(row, "main", &timed, measure::peak_resident(), 0.0);
+        self.tell(row, "main", &timed, measure::peak_resident(), [0.0; 2]);
     }
 
     fn killed_child(&self) {
@@ -465,7 +474,7 @@ mod tests {
             micros: [1.5, 20.0, 300.25],
             resident: 1 << 27,
             disk: 1 << 28,
-            amplification: 2.5,
+            amplification: [2.5, 3.5],
             cpu: 3.25,
         };
         assert_eq!(Outcome::parse(&outcome.line()), Some(outcome));
