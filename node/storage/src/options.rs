@@ -41,7 +41,8 @@ pub struct StoreOptions {
     /// Bits of Bloom filter for each key below level 0 (16 give about 0.13 % false positives); tables
     /// of level 0 get 8 more.
     pub filter_bits_per_key: u32,
-    /// Tables in level 0 at which they are merged down.
+    /// Tables in level 0 from which on they are merged down. Where that would rewrite more than they hold, they wait until
+    /// they are half of `level0_stop`.
     pub level0_tables: usize,
     /// Tables in level 0 at which updates wait for compaction.
     pub level0_stop: usize,

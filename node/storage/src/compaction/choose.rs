@@ -8,7 +8,9 @@
 //! the base as soon as that has twice the smallest size: a merge rewrites what it meets in the base, and there would be ever
 //! more of it for the few tables that level 0 brings.
 //!
-//! Reads stay bounded: at most `level0_tables` tables of level 0 once compaction kept up, and one table
+//! Level 0 waits until it brings as many bytes as its merge rewrites, within a least and a most number of tables.
+//!
+//! Reads stay bounded: fewer than `level0_most` tables of level 0 once compaction kept up, and one table
 //! in each of the few levels in use.
 //!
 //! Invariants of a choice: its inputs are all tables of level 0, or one table of a deeper level with
@@ -31,8 +33,10 @@ const ENLARGE_TABLES: u64 = 10;
 /// The figures that shape the levels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Tables in level 0 at which they are merged down.
+    /// Tables in level 0 from which on they are merged down, if they have as many bytes as they meet there.
     pub level0_tables: usize,
+    /// Tables in level 0 at which they are merged down whatever they meet.
+    pub level0_most: usize,
     /// Smallest target of a level in bytes.
     pub base_bytes: u64,
     /// Growth from one level to the next, at least 2.
@@ -45,6 +49,8 @@ impl From<&StoreOptions> for Limits {
     fn from(options: &StoreOptions) -> Self {
         Limits {
             level0_tables: options.level0_tables,
+            // The other half is for the flushes that come during the merge.
+            level0_most: options.level0_stop / 2,
             base_bytes: options.level1_bytes,
             ratio: options.level_ratio,
             table_bytes: options.table_bytes,
@@ -112,12 +118,20 @@ pub fn targets(levels: &[Vec<TableMeta>], limits: &Limits) -> Targets {
     Targets { base: base.min(highest_used), bytes }
 }
 
+/// Whether level 0 is to be merged into the level `base`.
+fn level0_is_due(levels: &[Vec<TableMeta>], base: usize, limits: &Limits) -> bool {
+    let upper = tables(levels, 0);
+    let met = || size(overlapped(tables(levels, base), &Vec::from_iter(upper)));
+    upper.len() >= limits.level0_tables
+        && (upper.len() >= limits.level0_most || size(upper) >= met())
+}
+
 /// Bytes that would have to leave their levels for all to be within their targets: how far compaction
-/// is behind. Level 0 counts once it has reached its number of tables.
+/// is behind. Level 0 counts once its merge is due.
 pub fn debt(levels: &[Vec<TableMeta>], limits: &Limits) -> u64 {
     let targets = targets(levels, limits);
     let over = |(level, tables): (usize, &Vec<TableMeta>)| match level {
-        0 if tables.len() < limits.level0_tables => 0,
+        0 if !level0_is_due(levels, targets.base, limits) => 0,
         0 => size(tables),
         _ => size(tables).saturating_sub(targets.bytes[level.min(DEEPEST)]),
     };
@@ -140,7 +154,10 @@ pub fn choose(
         let (over, permille) = match (level, targets.bytes[level]) {
             (0, _) => {
                 let limit = limits.level0_tables.max(1);
-                (tables.len() >= limit, tables.len() as u128 * 1000 / limit as u128)
+                (
+                    level0_is_due(levels, targets.base, limits),
+                    tables.len() as u128 * 1000 / limit as u128,
+                )
             }
             // A level without a target is emptied, but level 0 comes first.
             (_, 0) => (idle > 0, 1000),

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 const KIB: u64 = 1 << 10;
 
 fn limits() -> Limits {
-    Limits { level0_tables: 4, base_bytes: 100, ratio: 10, table_bytes: 10 }
+    Limits { level0_tables: 4, level0_most: 4, base_bytes: 100, ratio: 10, table_bytes: 10 }
 }
 
 fn table(id: u64, first: u8, last: u8, bytes: u64) -> TableMeta {
@@ -54,6 +54,20 @@ fn level_0_goes_whole_into_the_deepest_level_while_the_store_is_small() {
     let choice = idle(&levels).unwrap();
     assert_eq!(ids(&choice), [4, 3, 2, 1, 5, 6]);
     assert_eq!((choice.output_level, choice.bytes), (6, 160));
+}
+
+#[test]
+fn level_0_waits_until_it_brings_as_much_as_it_meets() {
+    let limits = Limits { level0_most: 8, ..limits() };
+    for (met, due_at) in [(10, 4), (40, 4), (41, 5), (70, 7), (150, 8)] {
+        for count in 1..10 {
+            let zero = (0..count).map(|id| table(id, 0, 9, 10)).collect();
+            let levels = deep([zero, vec![], vec![table(20, 0, 9, met), table(21, 10, 19, 50)]]);
+            let chosen = choose(&levels, &limits, &BTreeSet::new()).is_some();
+            assert_eq!(chosen, count >= due_at, "{count} tables over {met} bytes");
+            assert_eq!(debt(&levels, &limits) > 0, chosen);
+        }
+    }
 }
 
 #[test]
@@ -155,8 +169,13 @@ struct Simulation {
 
 impl Simulation {
     fn new() -> Self {
-        let limits =
-            Limits { level0_tables: 4, base_bytes: 200 * KIB, ratio: 10, table_bytes: 50 * KIB };
+        let limits = Limits {
+            level0_tables: 4,
+            level0_most: 8,
+            base_bytes: 200 * KIB,
+            ratio: 10,
+            table_bytes: 50 * KIB,
+        };
         Simulation {
             limits,
             memtable_entries: 500,
@@ -354,7 +373,7 @@ fn loads_stay_within_their_amplification() {
     emptied.report("emptied");
     let left: u64 = emptied.metas().iter().map(|level| size(level)).sum();
     assert!(left < 400 * KIB, "{left} bytes left of nothing");
-    assert!([&insert, &uniform, &skewed, &mixed, &emptied].iter().all(|s| s.worst_level0 <= 4));
+    assert!([&insert, &uniform, &skewed, &mixed, &emptied].iter().all(|s| s.worst_level0 <= 8));
 }
 
 #[test]
