@@ -27,8 +27,7 @@ pub(crate) fn placed_crc(parts: &[&[u8]], file_id: u64, offset: u64) -> u32 {
     for part in parts {
         digest.update(part);
     }
-    digest.update(&file_id.to_le_bytes());
-    digest.update(&offset.to_le_bytes());
+    digest.update([file_id, offset].map(u64::to_le_bytes).as_flattened());
     digest.finalize() as u32
 }
 

@@ -52,6 +52,8 @@ struct Shared<T> {
 
 enum Slot<T> {
     Waiting(Option<Waker>),
+    /// A thread waits.
+    Blocking,
     Arrived(T),
     Taken,
 }
@@ -63,9 +65,11 @@ impl<T> Shared<T> {
 
     fn put(&self, value: T) {
         let before = std::mem::replace(&mut *self.slot(), Slot::Arrived(value));
-        self.arrived.notify_all();
-        if let Slot::Waiting(Some(waker)) = before {
-            waker.wake();
+        match before {
+            Slot::Waiting(Some(waker)) => waker.wake(),
+            // It is a system call even where nobody waits.
+            Slot::Blocking => self.arrived.notify_all(),
+            _ => {}
         }
     }
 }
@@ -108,7 +112,7 @@ impl<T> Ticket<T> {
                 loop {
                     match std::mem::replace(&mut *slot, Slot::Taken) {
                         Slot::Arrived(value) => return value,
-                        waiting => *slot = waiting,
+                        _ => *slot = Slot::Blocking,
                     }
                     slot = shared.arrived.wait(slot).unwrap_or_else(PoisonError::into_inner);
                 }
@@ -160,7 +164,7 @@ impl<T> Future for Ticket<T> {
                 let mut slot = shared.slot();
                 match std::mem::replace(&mut *slot, Slot::Taken) {
                     Slot::Arrived(value) => Poll::Ready(value),
-                    Slot::Waiting(_) => {
+                    Slot::Waiting(_) | Slot::Blocking => {
                         *slot = Slot::Waiting(Some(context.waker().clone()));
                         Poll::Pending
                     }

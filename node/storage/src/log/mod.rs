@@ -101,6 +101,8 @@ struct Buffer {
     scheduled: bool,
     /// A thread writes.
     writing: bool,
+    /// Threads that wait for it to be done.
+    sleepers: usize,
     sync_due: bool,
     new_segment_due: bool,
 }
@@ -334,6 +336,7 @@ impl Buffer {
             waiting: Waiting::default(),
             scheduled: false,
             writing: false,
+            sleepers: 0,
             sync_due: false,
             new_segment_due: false,
         }

@@ -11,7 +11,6 @@ use crate::error::{IoFailure, WriteError};
 use crate::guard::lock;
 use crate::ticket::Source;
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 
@@ -218,7 +217,7 @@ impl Log {
             }
             buffer.waiting.ask(goal, sequence);
             if buffer.writing {
-                buffer = self.progress.wait(buffer).unwrap_or_else(PoisonError::into_inner);
+                buffer = self.sleep(buffer);
                 continue;
             }
             buffer.writing = true;

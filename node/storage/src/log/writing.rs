@@ -5,8 +5,8 @@ use super::waiting::Woken;
 use super::{Buffer, ClosedSegment, Log, WRITE_AT_BYTES};
 use crate::error::IoFailure;
 use crate::guard::lock;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
+use std::sync::{MutexGuard, PoisonError};
 
 /// Framed records that lie one behind the other in a segment.
 pub(super) struct Batch {
@@ -58,11 +58,19 @@ impl Log {
     pub(crate) fn write_out(&self) {
         let mut buffer = lock(&self.buffer);
         while buffer.writing && !buffer.waiting.has_ended() {
-            buffer = self.progress.wait(buffer).unwrap_or_else(PoisonError::into_inner);
+            buffer = self.sleep(buffer);
         }
         (buffer.writing, buffer.sync_due) = (true, true);
         drop(buffer);
         self.write_batches();
+    }
+
+    /// Lets go of the buffer until the thread that writes is done.
+    pub(super) fn sleep<'a>(&self, mut buffer: MutexGuard<'a, Buffer>) -> MutexGuard<'a, Buffer> {
+        buffer.sleepers += 1;
+        buffer = self.progress.wait(buffer).unwrap_or_else(PoisonError::into_inner);
+        buffer.sleepers -= 1;
+        buffer
     }
 
     /// As [`Log::run`], on a thread that waits: what is left over is given to the sync lane.
@@ -125,10 +133,14 @@ impl Log {
                 return false;
             }
         };
+        let sleepers = buffer.sleepers;
         drop(buffer);
         drop(writer);
         self.job_since_ms.store(u64::MAX, Ordering::Relaxed);
-        self.progress.notify_all();
+        // It is a system call even where nobody waits.
+        if sleepers > 0 {
+            self.progress.notify_all();
+        }
         woken.wake();
         again
     }
