@@ -74,7 +74,7 @@ pub struct Formed {
 impl Formed {
     /// Prepares a chosen document for requests.
     pub fn new(document: Sealed) -> Self {
-        let token_key = TokenKey(document.token_secret.0);
+        let token_key = TokenKey::new(document.token_secret.0);
         Self { ring: Ring::new(document), token_key, inside: AtomicU64::new(0) }
     }
 }

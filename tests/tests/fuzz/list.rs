@@ -1,6 +1,7 @@
 //! Cursors of lists and bodies of batches. A cursor that is taken is one that was issued for the list; a
 //! batch is items that can each be used or refused.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use kvasir::coordinator::KeyRequest;
@@ -13,7 +14,7 @@ use kvasir_core::version::TokenKey;
 use kvasir_tests::fuzz::{Target, run};
 use tokio::time::Instant;
 
-const SECRET: TokenKey = TokenKey([9; 32]);
+static SECRET: LazyLock<TokenKey> = LazyLock::new(|| TokenKey::new([9; 32]));
 
 fn list(bucket: &'static [u8], prefix: &'static [u8]) -> Cursor<'static> {
     Cursor { key: &SECRET, cluster: ClusterId::from_bytes([7; 16]), bucket, prefix }

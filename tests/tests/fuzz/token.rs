@@ -1,6 +1,8 @@
 //! Tokens and the sets that they speak of. A token that is taken is one that was issued, byte for byte;
 //! a set that is read is written the same again, and merging it with itself changes nothing.
 
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 use kvasir_core::id::ClusterId;
 use kvasir_core::version::{
@@ -9,7 +11,7 @@ use kvasir_core::version::{
 use kvasir_tests::fuzz::{Target, run};
 
 const CLUSTER: ClusterId = ClusterId::from_bytes([7; 16]);
-const SECRET: TokenKey = TokenKey([9; 32]);
+static SECRET: LazyLock<TokenKey> = LazyLock::new(|| TokenKey::new([9; 32]));
 const HASH: u64 = 11;
 
 fn contexts() -> Vec<Context> {
@@ -42,7 +44,7 @@ fn taken(input: &[u8]) -> String {
 #[test]
 fn tokens() {
     let mut seeds: Vec<Vec<u8>> = issued().into_iter().map(String::into_bytes).collect();
-    let other = Token::encode(&TokenKey([8; 32]), CLUSTER, HASH, &contexts()[2]).unwrap();
+    let other = Token::encode(&TokenKey::new([8; 32]), CLUSTER, HASH, &contexts()[2]).unwrap();
     seeds.push(other.into_bytes());
     seeds.push(Token::encode(&SECRET, CLUSTER, 12, &contexts()[1]).unwrap().into_bytes());
     let words: &[&[u8]] = &[b"=", b"-_", b"AAAA"];

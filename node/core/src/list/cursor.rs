@@ -12,7 +12,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use hmac::{Hmac, KeyInit, Mac};
+use hmac::{Hmac, Mac};
 use sha2::Sha256;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -112,8 +112,7 @@ impl Cursor<'_> {
     }
 
     fn keyed(&self, bytes: &[u8]) -> Hmac<Sha256> {
-        let mut mac =
-            Hmac::<Sha256>::new_from_slice(&self.key.0).expect("HMAC takes keys of any length");
+        let mut mac = self.key.mac();
         mac.update(WORDS);
         mac.update(bytes);
         mac
@@ -122,12 +121,14 @@ impl Cursor<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
     use super::*;
     use crate::version::{Context, Token};
     use proptest::prelude::*;
 
     const CLUSTER: ClusterId = ClusterId::from_bytes([7; 16]);
-    const SECRET: TokenKey = TokenKey([9; 32]);
+    static SECRET: LazyLock<TokenKey> = LazyLock::new(|| TokenKey::new([9; 32]));
 
     fn list<'a>(bucket: &'a [u8], prefix: &'a [u8]) -> Cursor<'a> {
         Cursor { key: &SECRET, cluster: CLUSTER, bucket, prefix }
@@ -145,7 +146,7 @@ mod tests {
         }
         let elsewhere = Cursor { cluster: ClusterId::from_bytes([8; 16]), ..own };
         assert_eq!(elsewhere.decode(&text), Err(CursorError::Foreign));
-        let impostor = Cursor { key: &TokenKey([8; 32]), ..own };
+        let impostor = Cursor { key: &TokenKey::new([8; 32]), ..own };
         assert_eq!(impostor.decode(&text), Err(CursorError::BadMac));
     }
 

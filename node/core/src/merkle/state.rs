@@ -3,8 +3,7 @@
 //!
 //! It comes from the sums of the hash trees, which are no cryptographic hash: a keyed one of them leaves the cluster.
 
-use hmac::{Hmac, KeyInit, Mac};
-use sha2::Sha256;
+use hmac::Mac;
 
 use super::place::Node;
 use crate::id::ClusterId;
@@ -15,7 +14,7 @@ const STATE_BYTES: usize = 16;
 
 /// The text for a part of the ring whose trees have this sum.
 pub fn state(key: &TokenKey, cluster: ClusterId, part: Node, sum: u64) -> String {
-    let mut mac = Hmac::<Sha256>::new_from_slice(&key.0).expect("HMAC takes keys of any length");
+    let mut mac = key.mac();
     mac.update(WORDS);
     mac.update(cluster.as_bytes());
     mac.update(&[part.depth]);
@@ -31,7 +30,7 @@ mod tests {
 
     #[test]
     fn another_sum_part_or_cluster_is_another_state() {
-        let (key, cluster) = (TokenKey([1; 32]), ClusterId::from_bytes([2; 16]));
+        let (key, cluster) = (TokenKey::new([1; 32]), ClusterId::from_bytes([2; 16]));
         let part = Node { depth: 3, index: 5 };
         let one = state(&key, cluster, part, 7);
         assert_eq!(one, state(&key, cluster, part, 7));
@@ -41,7 +40,7 @@ mod tests {
             state(&key, cluster, Node { depth: 4, ..part }, 7),
             state(&key, cluster, Node { index: 4, ..part }, 7),
             state(&key, ClusterId::from_bytes([3; 16]), part, 7),
-            state(&TokenKey([2; 32]), cluster, part, 7),
+            state(&TokenKey::new([2; 32]), cluster, part, 7),
         ] {
             assert_ne!(one, other);
         }

@@ -33,8 +33,20 @@ const NUMBER_MAX_BYTES: usize = 10;
 const ROW_MAX_BYTES: usize = 8 + 2 * NUMBER_MAX_BYTES;
 
 /// The cluster's secret for tokens; part of the cluster document. Never printed.
-#[derive(Clone, PartialEq, Eq)]
-pub struct TokenKey(pub [u8; 32]);
+#[derive(Clone)]
+pub struct TokenKey(Hmac<Sha256>);
+
+impl TokenKey {
+    /// Hashes the secret once: done for each token, that would be two of its five blocks of SHA-256.
+    pub fn new(secret: [u8; 32]) -> Self {
+        Self(Hmac::new_from_slice(&secret).expect("HMAC takes keys of any length"))
+    }
+
+    /// A MAC under this secret, of nothing yet.
+    pub(crate) fn mac(&self) -> Hmac<Sha256> {
+        self.0.clone()
+    }
+}
 
 impl fmt::Debug for TokenKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -149,7 +161,7 @@ impl Token {
 }
 
 fn keyed(key: &TokenKey, bytes: &[u8]) -> Hmac<Sha256> {
-    let mut mac = Hmac::<Sha256>::new_from_slice(&key.0).expect("HMAC takes keys of any length");
+    let mut mac = key.mac();
     mac.update(bytes);
     mac
 }

@@ -1,6 +1,8 @@
 //! Canonical bytes: what is written is read back, whatever is read would be written just so, and
 //! nothing else is taken.
 
+use std::sync::LazyLock;
+
 use proptest::prelude::*;
 
 use super::super::codec::SET_VERSION;
@@ -220,7 +222,7 @@ fn a_second_form_of_the_same_set_is_refused() {
     assert!(matches!(SiblingSet::decode(&huge), Err(CodecError::NotCanonical(_))));
 }
 
-const KEY: TokenKey = TokenKey([7; 32]);
+static KEY: LazyLock<TokenKey> = LazyLock::new(|| TokenKey::new([7; 32]));
 
 fn cluster() -> ClusterId {
     ClusterId::from_bytes([3; 16])
@@ -232,6 +234,16 @@ fn token_of(context: &Context) -> String {
 
 fn taken(token: &str) -> Result<Context, TokenError> {
     Token::decode(&KEY, cluster(), 42, token)
+}
+
+/// Clients keep tokens across upgrades. This one was put together from the layout, with the HMAC of Python.
+#[test]
+fn a_token_is_what_its_layout_says() {
+    let token = "AQMDAwMDAwMDAwMDAwMDAwMAAAAAAAAAKgEAAAAAAAAABQYBAEbGPFq_NCOZzqFNXPJ183w";
+    let mut context = Context::new();
+    context.insert(Actor { tag: 5, serial: 6 }.dot(1));
+    assert_eq!(token_of(&context), token);
+    assert_eq!(taken(token), Ok(context));
 }
 
 proptest! {
@@ -268,7 +280,7 @@ fn a_token_says_why_it_is_refused() {
     let elsewhere = ClusterId::from_bytes([4; 16]);
     assert_eq!(Token::decode(&KEY, elsewhere, 42, &token), Err(TokenError::Foreign));
     assert_eq!(Token::decode(&KEY, cluster(), 43, &token), Err(TokenError::WrongKey));
-    let other_secret = TokenKey([8; 32]);
+    let other_secret = TokenKey::new([8; 32]);
     assert_eq!(Token::decode(&other_secret, cluster(), 42, &token), Err(TokenError::BadMac));
     assert_eq!(taken("not a token"), Err(TokenError::Malformed));
     assert_eq!(taken(""), Err(TokenError::Malformed));
@@ -276,7 +288,7 @@ fn a_token_says_why_it_is_refused() {
     assert_eq!(taken("Aw"), Err(TokenError::UnknownVersion(3)));
     let long = "A".repeat(TOKEN_HEADER_MAX_BYTES + 1);
     assert_eq!(taken(&long), Err(TokenError::TooLarge(long.len())));
-    assert_eq!(format!("{KEY:?}"), "TokenKey(..)");
+    assert_eq!(format!("{:?}", *KEY), "TokenKey(..)");
 }
 
 #[test]

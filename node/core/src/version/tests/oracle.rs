@@ -99,7 +99,7 @@ struct World {
 }
 
 fn token_of(context: &Context) -> Option<String> {
-    Some(Token::encode(&TokenKey([1; 32]), ClusterId::nil(), 5, context).unwrap())
+    Some(Token::encode(&TokenKey::new([1; 32]), ClusterId::nil(), 5, context).unwrap())
 }
 
 impl Stored {
@@ -178,7 +178,7 @@ impl World {
             held.into_iter().filter(|w| again(w) && !covered.contains(w)).collect();
         let client = &mut self.clients[client];
         let seen = client.token.as_ref().map_or_else(Context::new, |token| {
-            Token::decode(&TokenKey([1; 32]), ClusterId::nil(), 5, token).unwrap()
+            Token::decode(&TokenKey::new([1; 32]), ClusterId::nil(), 5, token).unwrap()
         });
         let stamp = Stamp(number as u64);
         let sibling = match what {

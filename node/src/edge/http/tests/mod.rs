@@ -13,6 +13,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -44,7 +45,7 @@ use crate::remote::Remote;
 
 const NOW_MS: u64 = 784_111_777_000;
 const CLUSTER: ClusterId = ClusterId::from_bytes([7; 16]);
-const SECRET: TokenKey = TokenKey([9; 32]);
+static SECRET: LazyLock<TokenKey> = LazyLock::new(|| TokenKey::new([9; 32]));
 
 /// One replica without a disk: sets in a map, every write minted by one actor.
 struct Memory {
