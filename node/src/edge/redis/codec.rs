@@ -3,12 +3,12 @@
 //! An argument is taken out of what was read as it stands there, without a copy. Whatever a client claims to send is
 //! held against the bounds before room is made for it.
 
-use std::fmt::Write as _;
-
 use bytes::{Buf, Bytes, BytesMut};
 
 /// Most arguments of a command.
 pub const ARGUMENTS_MAX: usize = 65_536;
+/// Room for more is made as they arrive.
+const ARGUMENTS_USUAL: usize = 8;
 /// Longest command that is a line of words, and longest line that names a length.
 const LINE_MAX_BYTES: usize = 64 * 1024;
 
@@ -74,6 +74,7 @@ impl Reader {
                         if self.left.is_some_and(|count| count > ARGUMENTS_MAX) {
                             return fault("invalid multibulk length");
                         }
+                        self.arguments.reserve_exact(self.left.unwrap_or(0).min(ARGUMENTS_USUAL));
                         continue;
                     }
                     Some(_) => match line(input, words)? {
@@ -147,11 +148,28 @@ impl Reader {
 
     /// The number behind the mark that a line begins with.
     fn number(&self, input: &mut BytesMut, why: &str) -> Result<Option<i64>, Fault> {
+        if let Some((number, bytes)) = short_number(input) {
+            input.advance(bytes);
+            return Ok(Some(number));
+        }
         line(input, |line| {
             let number = std::str::from_utf8(&line[1..]).ok().and_then(|text| text.parse().ok());
             number.map_or_else(|| fault(why), Ok)
         })
     }
+}
+
+/// The same where it is a few digits, as nearly all are: with the bytes of its line.
+fn short_number(input: &[u8]) -> Option<(i64, usize)> {
+    let mut number = 0;
+    for (at, byte) in input.iter().enumerate().take(10).skip(1) {
+        match byte {
+            b'0'..=b'9' => number = number * 10 + i64::from(byte - b'0'),
+            b'\r' if at > 1 && input.get(at + 1) == Some(&b'\n') => return Some((number, at + 2)),
+            _ => break,
+        }
+    }
+    None
 }
 
 fn is_http(word: &[u8]) -> bool {
@@ -277,30 +295,25 @@ impl Answer {
 
     /// Appends it in the version of the protocol that the client speaks.
     pub fn write(&self, out: &mut BytesMut, resp3: bool) {
-        let mut mark = |mark: char, number: &dyn std::fmt::Display| {
-            // The buffer grows as it must.
-            let _ = write!(out, "{mark}{number}\r\n");
-        };
+        let mut mark = |mark: u8, count: usize| put_number(out, mark, count as i64);
         match self {
-            Self::Word(word) => {
-                ["+", word, "\r\n"].iter().for_each(|part| out.extend_from_slice(part.as_bytes()))
-            }
+            Self::Word(word) => put_line(out, "+", word),
             // A line ends where it ends.
-            Self::Error(what) => mark('-', &what.replace(['\r', '\n'], " ")),
-            Self::Number(number) => mark(':', number),
+            Self::Error(what) => put_line(out, "-", &what.replace(['\r', '\n'], " ")),
+            Self::Number(number) => put_number(out, b':', *number),
             Self::Bytes(bytes) => {
-                mark('$', &bytes.len());
+                mark(b'$', bytes.len());
                 out.extend_from_slice(bytes);
                 out.extend_from_slice(b"\r\n");
             }
             Self::Nothing => out.extend_from_slice(if resp3 { b"_\r\n" } else { b"$-1\r\n" }),
             Self::List(list) | Self::Set(list) => {
                 let is_set = resp3 && matches!(self, Self::Set(_));
-                mark(if is_set { '~' } else { '*' }, &list.len());
+                mark(if is_set { b'~' } else { b'*' }, list.len());
                 list.iter().for_each(|one| one.write(out, resp3));
             }
             Self::Pairs(pairs) => {
-                mark('*', &if resp3 { pairs.len() } else { 2 * pairs.len() });
+                mark(b'*', if resp3 { pairs.len() } else { 2 * pairs.len() });
                 for (name, value) in pairs {
                     if resp3 {
                         out.extend_from_slice(b"*2\r\n");
@@ -311,9 +324,9 @@ impl Answer {
             }
             Self::Map(map) => {
                 if resp3 {
-                    mark('%', &map.len())
+                    mark(b'%', map.len())
                 } else {
-                    mark('*', &(2 * map.len()))
+                    mark(b'*', 2 * map.len())
                 }
                 for (name, value) in map {
                     name.write(out, resp3);
@@ -322,6 +335,32 @@ impl Answer {
             }
         }
     }
+}
+
+fn put_line(out: &mut BytesMut, mark: &str, text: &str) {
+    [mark, text, "\r\n"].iter().for_each(|part| out.extend_from_slice(part.as_bytes()));
+}
+
+/// Nearly every answer has such a line, and `write!` would take longer than copying a value.
+fn put_number(out: &mut BytesMut, mark: u8, number: i64) {
+    let mut line = *b":-9223372036854775808\r\n";
+    let (mut at, mut rest) = (line.len() - 2, number.unsigned_abs());
+    let mut put = |byte| {
+        at -= 1;
+        line[at] = byte;
+    };
+    loop {
+        put(b'0' + (rest % 10) as u8);
+        rest /= 10;
+        if rest == 0 {
+            break;
+        }
+    }
+    if number < 0 {
+        put(b'-');
+    }
+    put(mark);
+    out.extend_from_slice(&line[at..]);
 }
 
 #[cfg(test)]
@@ -398,6 +437,22 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn numbers_are_written_as_everybody_does(
+            number in prop_oneof![any::<i64>(), -11..1_100_i64, Just(i64::MIN), Just(i64::MAX)]
+        ) {
+            let mut out = BytesMut::new();
+            Answer::Number(number).write(&mut out, false);
+            prop_assert_eq!(out, format!(":{number}\r\n"));
+        }
+
+        #[test]
+        fn a_short_number_is_what_its_line_says(line in "[$][-+0-9]{0,11}(\r\n|\n|\r|\r\r\n)?") {
+            if let Some((number, bytes)) = short_number(line.as_bytes()) {
+                prop_assert_eq!((line[1..bytes - 2].parse(), &line[bytes - 2..]), (Ok(number), "\r\n"));
+            }
+        }
+
         #[test]
         fn any_bytes_are_commands_or_refused_however_they_come(
             bytes in prop::collection::vec(prop::sample::select(b"*$12\r\n'\"\\xa -".to_vec()), 0..60), piece in 1_usize..9
