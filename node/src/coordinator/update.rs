@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use kvasir_core::version::{
-    Change, Context, Key, Life, Only, SiblingSet, Stamp, Step, Told, Until, What,
+    Change, Context, Key, Life, Only, Payload, SiblingSet, Stamp, Step, Told, Until, What,
 };
 
 use super::error::RequestError;
@@ -55,6 +55,34 @@ pub(super) fn run(
     now_ms: u64,
     ttl: Option<u64>,
 ) -> (Few<Told>, Option<Order>) {
+    match (steps, read) {
+        ([step], None) => plain_set(step, now_ms, ttl),
+        _ => None,
+    }
+    .unwrap_or_else(|| in_turn(steps, read, now_ms, ttl))
+}
+
+/// What [`in_turn`] makes of a lone `SET` that leaves a living value. Most writes are such, and need no key to be put together.
+fn plain_set(step: &Step, now_ms: u64, ttl: Option<u64>) -> Option<(Few<Told>, Option<Order>)> {
+    let Step { what: What::Set(value, until), only: Only::Always, shows: false } = step else {
+        return None;
+    };
+    let life = match (*until, ttl) {
+        (Until::Ever, None) => None,
+        (Until::Time(at_ms), _) if at_ms > now_ms => Some(Life::Ends(at_ms)),
+        _ => return None,
+    };
+    let told = Told { done: true, length: value.len() as u64, ..Told::default() };
+    let writes = Writes::One(Payload::Value { bytes: value.clone(), content_type: None }, life);
+    Some(([told].into(), Some(blind(writes))))
+}
+
+fn in_turn(
+    steps: &[Step],
+    read: Option<&SiblingSet>,
+    now_ms: u64,
+    ttl: Option<u64>,
+) -> (Few<Told>, Option<Order>) {
     let nothing = SiblingSet::new();
     let before = read.unwrap_or(&nothing);
     let mut key = Key::of(before, now_ms);
@@ -97,5 +125,32 @@ fn order(change: Change, exactly: bool) -> Order {
             Writes::Change { leaves, counts, above }
         }
     };
+    blind(writes)
+}
+
+/// A write over whatever is there.
+fn blind(writes: Writes) -> Order {
     Order { context: Context::new(), writes, over: Some(Stamp::default()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lone_set_is_what_it_would_be_among_other_steps() {
+        let untils = [Until::Ever, Until::Time(99), Until::Time(100), Until::Time(101)];
+        let mut plain = 0;
+        for (until, ttl) in untils.into_iter().flat_map(|until| [(until, None), (until, Some(7))]) {
+            for value in ["", "milk"] {
+                let step =
+                    Step { what: What::Set(value.into(), until), only: Only::Always, shows: false };
+                plain += usize::from(plain_set(&step, 100, ttl).is_some());
+                let steps = [step];
+                let (short, long) = (run(&steps, None, 100, ttl), in_turn(&steps, None, 100, ttl));
+                assert_eq!(format!("{short:?}"), format!("{long:?}"));
+            }
+        }
+        assert_eq!(plain, 6);
+    }
 }

@@ -60,6 +60,14 @@ impl Cell {
         joined(self.text.as_ref(), self.sum)
     }
 
+    /// Of what is shown.
+    fn length(&self) -> usize {
+        match self.sum {
+            None => self.text.as_ref().map_or(0, Bytes::len),
+            Some(_) => self.shown().map_or(0, |text| text.len()),
+        }
+    }
+
     fn add(&mut self, by: i64) {
         self.made |= self.text.is_none() && self.sum.is_none();
         self.sum = Some(self.sum.unwrap_or(0) + i128::from(by));
@@ -231,7 +239,8 @@ impl Key {
         told.wrong = outcome.err();
         told.length = match self.kind {
             Some(Kind::Hash | Kind::Set) => self.parts.len() as u64,
-            _ => self.value().map_or(0, |value| value.len() as u64),
+            Some(Kind::Text) => self.text.length() as u64,
+            None => 0,
         };
         told
     }
