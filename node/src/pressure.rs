@@ -196,12 +196,17 @@ impl Pressure {
         self.shown.replies.clone()
     }
 
+    /// Bytes of answers that clients have not read.
+    pub fn unread_bytes(&self) -> u64 {
+        self.shown.answers.load(Relaxed)
+    }
+
     /// Whether clients have left so few bytes of answers unread that there is room for more.
     ///
     /// # Errors
     /// [`Full::Bytes`]; it is counted as refused.
     pub fn has_room_for_answers(&self, most: u64) -> Result<(), Full> {
-        if self.shown.answers.load(Relaxed) < most {
+        if self.unread_bytes() < most {
             return Ok(());
         }
         self.admission.borrow_mut().turn_away();

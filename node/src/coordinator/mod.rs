@@ -52,9 +52,11 @@ pub mod wire;
 pub mod worker;
 mod write;
 
+use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use kvasir_core::id::NodeId;
 use kvasir_core::merkle::Node;
+use kvasir_core::version::{Step, Told};
 use tokio::time::Instant;
 
 pub use error::{RequestError, needs_0_3, needs_0_4};
@@ -90,6 +92,18 @@ impl Coordinator for Coordinate {
                 _ => Err(RequestError::mismatch(true)),
             }
         })
+    }
+
+    fn look_at_once(
+        &self,
+        bucket: &Bytes,
+        steps: &mut dyn Iterator<Item = &(Bytes, Step)>,
+        deadline: Instant,
+        tell: &mut dyn FnMut(Told) -> bool,
+    ) {
+        if let Some(calm) = calm::Calm::of(self, bucket, deadline) {
+            calm.look_at_once(steps, tell);
+        }
     }
 
     fn keys<'a>(&'a self, request: KeysRequest, tell: Tell<'a>) -> LocalBoxFuture<'a, ()> {

@@ -357,6 +357,16 @@ pub trait Coordinator {
     fn older(&self) -> Option<NodeId> {
         None
     }
+    /// Tells what steps that only look find, from the first one on, for as long as this node can say it by itself and
+    /// without waiting, and `tell` wants more. The rest is for [`Self::keys`].
+    fn look_at_once(
+        &self,
+        _bucket: &Bytes,
+        _steps: &mut dyn Iterator<Item = &(Bytes, Step)>,
+        _deadline: Instant,
+        _tell: &mut dyn FnMut(Told) -> bool,
+    ) {
+    }
     /// Runs steps on several keys.
     fn keys<'a>(&'a self, request: KeysRequest, tell: Tell<'a>) -> LocalBoxFuture<'a, ()>;
     /// Lists a page of keys.

@@ -69,6 +69,11 @@ impl Gate {
         self.pressure.enter(Work::Client, weight).map_err(|full| self.told(full))
     }
 
+    /// Whether [`Self::may_tell`] would agree; nothing is counted as refused.
+    pub fn has_room_to_tell(&self) -> bool {
+        self.pressure.unread_bytes() < self.unread_max
+    }
+
     /// Refuses what would be answered at length while clients leave too much unread. Writes go on.
     ///
     /// # Errors

@@ -4,8 +4,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use hyper::Method;
 use kvasir::planted::{Bug, Planted};
 use kvasir_tests::load::RedisClient;
+use kvasir_tests::load::http::Ask;
 use kvasir_tests::load::resp::Reply;
 use kvasir_tests::sim::{Sim, Story, hunt, run};
 
@@ -65,5 +67,39 @@ fn a_wrong_clock_changes_no_life_that_is_given_elsewhere_or_later() {
                 assert_eq!(said(&client, host, "GET key").await, Reply::Nothing);
             }
         }
+    });
+}
+
+#[test]
+fn one_copy_answers_as_a_quorum_does_and_only_where_one_is_enough() {
+    const WRITES: &str = "SET text milk; INCRBY number 7; HSET hash a 1; SADD set a; SET short 1 PX 500; SET gone 1; DEL gone";
+    const READS: &str = "MGET text number hash short gone none; STRLEN number; HGETALL hash; GET set; TYPE set; TTL text";
+    run(async {
+        let mut sim = Sim::new(6380, 3, &[]);
+        sim.redis = true;
+        sim.form(3).await;
+        let client = sim.redis_client(Duration::from_secs(30));
+        let ask = async |lines: &str| {
+            let word = |word: &str| Bytes::from(word.to_string());
+            let lines = lines.split("; ").map(|line| line.split(' ').map(word).collect());
+            client.ask("n0:6379", &lines.collect::<Vec<_>>()).await.expect("an answer")
+        };
+        let http = sim.client(Duration::from_secs(30));
+        let server = sim.servers()[0].clone();
+        let read_by = async |level: &str| {
+            let mut change = Ask::new(Method::PUT, "/v1/buckets/redis-0");
+            change.body = format!(r#"{{"r": "{level}"}}"#).into();
+            assert_eq!(http.ask(&server, change).await.expect("an answer").status, 200);
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        };
+        ask(WRITES).await;
+        read_by("one").await;
+        let by_one = ask(READS).await;
+        read_by("quorum").await;
+        assert_eq!(by_one, ask(READS).await);
+        assert_eq!(by_one[1], Reply::Number(1));
+        sim.isolate(0);
+        let alone = ask("GET text").await;
+        assert!(matches!(&alone[0], Reply::Error(why) if why.starts_with("TRYAGAIN")), "{alone:?}");
     });
 }

@@ -10,6 +10,7 @@
 //! A future is as large as the largest that it may wait for, and is copied when it is made. So the long way is always
 //! entered through a box.
 
+mod at_once;
 mod reads;
 mod together;
 mod writes;

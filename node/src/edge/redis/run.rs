@@ -57,8 +57,19 @@ pub struct Port<C> {
 
 /// Before a database is asked for again.
 const AGAIN: Duration = Duration::from_millis(20);
+/// Keys that one client may have answered at once, while all others wait.
+const AT_ONCE_MAX: usize = 128;
 /// Bytes that a command may have beside its longest value.
 const BESIDE_BYTES: usize = 1 << 20;
+
+/// How commands came that are run together.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Sent {
+    /// Each for itself.
+    Pipeline,
+    /// Between `MULTI` and `EXEC`: all that they do with a key is done with one reading of it.
+    Transaction,
+}
 
 /// The bucket of a database.
 pub fn bucket(database: u8) -> Bytes {
@@ -139,7 +150,7 @@ impl<C: Coordinator + 'static> Port<C> {
     pub async fn run(
         &self,
         database: u8,
-        mut commands: Vec<Planned>,
+        (mut commands, sent): (Vec<Planned>, Sent),
         shown: &Rc<Unread>,
     ) -> Vec<Answer> {
         let (bucket, permit) = match self.admit(database, &commands).await {
@@ -154,8 +165,16 @@ impl<C: Coordinator + 'static> Port<C> {
             number += 1;
             is_possible
         });
-        let mut answers =
-            self.gather.run(&bucket, commands, permit, (self.deadline(), shown)).await;
+        let within = (self.deadline(), shown);
+        let mut answers = match sent {
+            Sent::Pipeline => self.at_once(&bucket, &mut commands, within),
+            Sent::Transaction => Vec::new(),
+        };
+        if !commands.is_empty() {
+            let later = self.gather.run(&bucket, commands, permit, within).await;
+            answers =
+                if answers.is_empty() { later } else { answers.into_iter().chain(later).collect() };
+        }
         // Whoever worked on them is gone: nobody knows how far it came.
         answers.resize_with(count - refused.len(), || RequestError::mismatch(true).into());
         if refused.is_empty() {
@@ -166,6 +185,43 @@ impl<C: Coordinator + 'static> Port<C> {
             refused.next_if(|(number, _)| *number == at).map(|(_, why)| why).or_else(|| done.next())
         };
         (0..count).filter_map(answer).collect()
+    }
+
+    /// Answers the reads that the commands begin with, as far as that needs no waiting, and takes them away.
+    fn at_once(
+        &self,
+        bucket: &Bytes,
+        commands: &mut Vec<Planned>,
+        (deadline, shown): (Instant, &Rc<Unread>),
+    ) -> Vec<Answer> {
+        let mut keys = 0;
+        let reads = commands.iter().take_while(|command| {
+            keys += command.steps.len();
+            keys <= AT_ONCE_MAX && command.steps.iter().all(|(_, step)| step.what.looks())
+        });
+        let reads = &commands[..reads.count()];
+        if reads.is_empty() {
+            return Vec::new();
+        }
+        let (mut steps, mut told) = (reads.iter().flat_map(|command| &command.steps), Vec::new());
+        self.coordinator.look_at_once(bucket, &mut steps, deadline, &mut |one| {
+            // A batch refuses what there is no room for.
+            let fits = one.bytes() == 0 || self.gate.has_room_to_tell();
+            if fits {
+                shown.add(one.bytes() as u64);
+                told.reserve(reads.len().saturating_sub(told.len()));
+                told.push(one);
+            }
+            fits
+        });
+        let mut left = told.len();
+        let whole = reads.iter().map_while(|command| {
+            left = left.checked_sub(command.steps.len())?;
+            Some(())
+        });
+        let (whole, mut told) = (whole.count(), told.into_iter());
+        let answer = |Planned { steps, answer }| answer(told.by_ref().take(steps.len()).collect());
+        commands.drain(..whole).map(answer).collect()
     }
 
     /// Takes commands on, if there is room for them.

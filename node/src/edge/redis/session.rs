@@ -11,7 +11,7 @@ use super::auth::{Caller, rights};
 use super::codec::Answer;
 use super::keys::{Planned, integer};
 use super::out::Out;
-use super::run::Port;
+use super::run::{Port, Sent};
 use super::table::{Command, Run, find};
 use super::{info, refused};
 use crate::coordinator::Coordinator;
@@ -132,7 +132,8 @@ impl Session {
     ) {
         if !together.is_empty() {
             let shown = port.shown();
-            let answers = port.run(self.database, std::mem::take(together), &shown).await;
+            let answers =
+                port.run(self.database, (std::mem::take(together), Sent::Pipeline), &shown).await;
             answers.iter().for_each(|answer| self.say(port, answer, out));
         }
     }
@@ -430,7 +431,7 @@ impl<C: Coordinator + 'static> Port<C> {
     ) -> Vec<Answer> {
         match together.is_empty() {
             true => Vec::new(),
-            false => self.run(database, std::mem::take(together), shown).await,
+            false => self.run(database, (std::mem::take(together), Sent::Transaction), shown).await,
         }
     }
 }

@@ -14,7 +14,7 @@ use kvasir_core::admin_api::{BucketAnswer, BucketList};
 use kvasir_core::id::NodeId;
 use kvasir_core::merkle::Node;
 use kvasir_core::ring::{BucketName, SettingsChange};
-use kvasir_core::version::Told;
+use kvasir_core::version::{Step, Told};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter};
 use tokio::sync::{Mutex, watch};
 use tokio::task::LocalSet;
@@ -38,7 +38,7 @@ use crate::edge::http::buckets::{Buckets, SettingsError};
 use crate::pressure::{Pressure, PressureStats, Share, Shares};
 use crate::remote::{Remote, Shown};
 
-/// A store in which no key is, and which takes everything.
+/// A store that takes everything, and in which no key is. Only at once, keys that begin with `near` hold their names.
 #[derive(Default)]
 struct Empty {
     /// A node that cannot read all that this one writes.
@@ -60,6 +60,20 @@ impl Coordinator for Empty {
 
     fn older(&self) -> Option<NodeId> {
         self.older.get()
+    }
+
+    fn look_at_once(
+        &self,
+        _: &Bytes,
+        steps: &mut dyn Iterator<Item = &(Bytes, Step)>,
+        _: Instant,
+        tell: &mut dyn FnMut(Told) -> bool,
+    ) {
+        for (key, _) in steps.take_while(|(key, _)| key.starts_with(b"near")) {
+            if !tell(Told { present: true, value: Some(key.clone()), ..Told::default() }) {
+                return;
+            }
+        }
     }
 
     fn keys<'a>(&'a self, request: KeysRequest, tell: Tell<'a>) -> LocalBoxFuture<'a, ()> {
@@ -148,10 +162,12 @@ impl Talk {
         Self { port: port(rules), session: Session::new(1, Remote::at("127.0.0.1:7")) }
     }
 
-    async fn say(&mut self, line: &str) -> String {
-        let words = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
+    /// Commands of a pipeline have `; ` between them.
+    async fn say(&mut self, lines: &str) -> String {
+        let word = |word: &str| Bytes::copy_from_slice(word.as_bytes());
+        let commands = lines.split("; ").map(|line| line.split(' ').map(word).collect()).collect();
         let mut out = Out::new(self.port.gate.pressure().answers());
-        self.session.answer(&self.port, vec![words], &mut out).await;
+        self.session.answer(&self.port, commands, &mut out).await;
         String::from_utf8(out.bytes().to_vec()).unwrap()
     }
 
@@ -170,6 +186,28 @@ fn run(test: impl Future<Output = ()>) {
 
 const WRONG: &str = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
 const FIRST: &str = "-NOAUTH Authentication required.\r\n";
+
+#[test]
+fn only_reads_that_nothing_stands_before_are_answered_at_once() {
+    run(async {
+        let mut talk = Talk::new(None);
+        let long = format!("MGET{}", " near".repeat(129));
+        for (lines, answers) in [
+            ("GET near; MGET near near", "$4 near *2 $4 near $4 near "),
+            ("GET near; GET far; GET near", "$4 near $-1 $-1 "),
+            ("GET near; MGET near far", "$4 near *2 $-1 $-1 "),
+            ("GET near; SET near 1; GET near", "$4 near +OK $-1 "),
+            ("GET near; GET ; GET near", "$4 near -ERR a key has 1 to 4096 bytes $4 near "),
+            ("MULTI; GET near; DEL near; EXEC", "+OK +QUEUED +QUEUED *2 $-1 :0 "),
+            (&long, &format!("*129 {}", "$-1 ".repeat(129))),
+        ] {
+            assert_eq!(talk.say(lines).await.replace("\r\n", " "), answers, "{lines}");
+        }
+        talk.port.gate = Gate::new(talk.port.gate.pressure().clone(), 4);
+        let said = talk.say("GET near; GET near").await;
+        assert_eq!(said, "$4\r\nnear\r\n$-1\r\n", "the first answer fills the memory for answers");
+    });
+}
 
 #[test]
 fn what_an_older_node_cannot_read_is_refused_by_name() {

@@ -74,6 +74,11 @@ impl Store {
         self.engine.get(key)
     }
 
+    /// The same where it is ready at once; else none, and no reader is asked.
+    pub fn get_cached(&self, key: &TableKey) -> Option<Result<Option<Bytes>, ReadError>> {
+        self.engine.get_cached(key)
+    }
+
     /// Says that these keys are about to be read or updated. Memory then brings what their lookups begin with for
     /// many at once, where each would wait for its own. The disk is not asked.
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a TableKey>) {

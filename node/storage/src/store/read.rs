@@ -50,13 +50,8 @@ impl Engine {
         self: &Arc<Self>,
         key: &TableKey,
     ) -> Ticket<Result<Option<Bytes>, ReadError>> {
-        if self.health.is_closed() {
-            return Ticket::ready(Err(ReadError::Closed));
-        }
-        match self.note_damage(self.look_now(key)) {
-            Ok(Some(version)) => return Ticket::ready(Ok(version.value)),
-            Ok(None) => {}
-            Err(error) => return Ticket::ready(Err(error)),
+        if let Some(found) = self.get_cached(key) {
+            return Ticket::ready(found);
         }
         let (ticket, owed) = Ticket::pair();
         let refused = self.submit_read((key.clone(), owed), |engine, (key, owed)| {
@@ -67,6 +62,17 @@ impl Engine {
             owed.complete(Err(ReadError::Overloaded));
         }
         ticket
+    }
+
+    pub(crate) fn get_cached(
+        self: &Arc<Self>,
+        key: &TableKey,
+    ) -> Option<Result<Option<Bytes>, ReadError>> {
+        if self.health.is_closed() {
+            return Some(Err(ReadError::Closed));
+        }
+        let found = self.note_damage(self.look_now(key)).transpose()?;
+        Some(found.map(|version| version.value))
     }
 
     pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a TableKey>) {
