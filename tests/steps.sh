@@ -16,7 +16,7 @@ NEXTEST_SHA256+=,b9d94d14df5b75a5b803985dbfc2283a0991760969277bd14a92c55ce4032c0
 NEXTEST_SHA256+=,cadd97e078edc93fa895cf7ff90eba0c58de45cb6053ba6189fa0de2b5840ab1
 
 # shellcheck disable=SC2034 # used by tests/run
-SCHEMATHESIS_VERSION=4.32.5 MOTO_VERSION=5.2.7
+SCHEMATHESIS_VERSION=4.32.5 MOTO_VERSION=5.2.7 FLASK_VERSION=3.1.3 FLASK_CORS_VERSION=6.0.5
 # shellcheck disable=SC2034 # used by tests/run
 REDIS_PY_VERSION=8.2.1 PYTEST_VERSION=9.2.0
 # The source package whose tests are run. Debian mends its program and keeps this archive.
