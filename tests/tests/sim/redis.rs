@@ -99,7 +99,7 @@ fn one_copy_answers_as_a_quorum_does_and_only_where_one_is_enough() {
         assert_eq!(by_one, ask(READS).await);
         assert_eq!(by_one[1], Reply::Number(1));
         sim.isolate(0);
-        let alone = ask("GET text").await;
+        let alone = ask(READS).await;
         assert!(matches!(&alone[0], Reply::Error(why) if why.starts_with("TRYAGAIN")), "{alone:?}");
     });
 }

@@ -57,6 +57,8 @@ pub struct Port<C> {
 
 /// Before a database is asked for again.
 const AGAIN: Duration = Duration::from_millis(20);
+/// Fewer keys than these are answered sooner in a batch with those of other clients.
+const AT_ONCE_MIN: usize = 8;
 /// Keys that one client may have answered at once, while all others wait.
 const AT_ONCE_MAX: usize = 128;
 /// Bytes that a command may have beside its longest value.
@@ -200,7 +202,7 @@ impl<C: Coordinator + 'static> Port<C> {
             keys <= AT_ONCE_MAX && command.steps.iter().all(|(_, step)| step.what.looks())
         });
         let reads = &commands[..reads.count()];
-        if reads.is_empty() {
+        if reads.iter().map(|command| command.steps.len()).sum::<usize>() < AT_ONCE_MIN {
             return Vec::new();
         }
         let (mut steps, mut told) = (reads.iter().flat_map(|command| &command.steps), Vec::new());

@@ -188,24 +188,28 @@ const WRONG: &str = "-WRONGPASS invalid username-password pair or user is disabl
 const FIRST: &str = "-NOAUTH Authentication required.\r\n";
 
 #[test]
-fn only_reads_that_nothing_stands_before_are_answered_at_once() {
+fn only_many_reads_that_nothing_stands_before_are_answered_at_once() {
     run(async {
         let mut talk = Talk::new(None);
-        let long = format!("MGET{}", " near".repeat(129));
+        let (seven, found) = ("GET near; ".repeat(7), "$4 near ".repeat(7));
         for (lines, answers) in [
-            ("GET near; MGET near near", "$4 near *2 $4 near $4 near "),
-            ("GET near; GET far; GET near", "$4 near $-1 $-1 "),
-            ("GET near; MGET near far", "$4 near *2 $-1 $-1 "),
+            ("MGET near near", "*2 $4 near $4 near "),
+            ("GET far; GET near", "$-1 $-1 "),
+            ("MGET near far", "*2 $-1 $-1 "),
             ("GET near; SET near 1; GET near", "$4 near +OK $-1 "),
-            ("GET near; GET ; GET near", "$4 near -ERR a key has 1 to 4096 bytes $4 near "),
-            ("MULTI; GET near; DEL near; EXEC", "+OK +QUEUED +QUEUED *2 $-1 :0 "),
-            (&long, &format!("*129 {}", "$-1 ".repeat(129))),
+            ("GET ; GET near", "-ERR a key has 1 to 4096 bytes $4 near "),
         ] {
-            assert_eq!(talk.say(lines).await.replace("\r\n", " "), answers, "{lines}");
+            let said = talk.say(&format!("{seven}{lines}")).await;
+            assert_eq!(said.replace("\r\n", " "), format!("{found}{answers}"), "{lines}");
+        }
+        let mget = |keys| format!("MGET{}", " near".repeat(keys));
+        for lines in [mget(7), mget(129), format!("MULTI; {}; EXEC", mget(8))] {
+            let said = talk.say(&lines).await;
+            assert!(said.ends_with("$-1\r\n") && !said.contains("near"), "{lines}: {said}");
         }
         talk.port.gate = Gate::new(talk.port.gate.pressure().clone(), 4);
-        let said = talk.say("GET near; GET near").await;
-        assert_eq!(said, "$4\r\nnear\r\n$-1\r\n", "the first answer fills the memory for answers");
+        let said = talk.say(&format!("{seven}GET near")).await;
+        assert_eq!(said.matches("near").count(), 1, "the first fills the memory for answers");
     });
 }
 
