@@ -341,7 +341,7 @@ fn put_line(out: &mut BytesMut, mark: &str, text: &str) {
     [mark, text, "\r\n"].iter().for_each(|part| out.extend_from_slice(part.as_bytes()));
 }
 
-/// Nearly every answer has such a line, and `write!` would take longer than copying a value.
+/// Nearly every answer has such a line, so it is put together without the indirect calls of `write!`.
 fn put_number(out: &mut BytesMut, mark: u8, number: i64) {
     let mut line = *b":-9223372036854775808\r\n";
     let (mut at, mut rest) = (line.len() - 2, number.unsigned_abs());
