@@ -89,13 +89,49 @@ pub fn judge(evidence: &Evidence<'_>) -> Report {
 
 /// A run with real nodes cannot be played again: its report is all that is left to find the cause by.
 fn trail(history: &History, violations: &[Violation]) -> Vec<String> {
-    let missed = violations.iter().find_map(|violation| match violation {
-        Violation::Lost { id, .. } | Violation::Stale { id, .. } => {
-            history.operations.iter().find(|put| put.id == *id)
-        }
+    let named = violations.iter().find_map(|violation| match *violation {
+        Violation::Lost { id, .. } => Some(vec![id]),
+        Violation::Stale { id, read, .. } => Some(vec![id, read]),
+        Violation::Returned { id, by, read, .. } => Some(vec![id, by, read]),
         _ => None,
     });
-    let Some(put) = missed else { return Vec::new() };
-    let since = history.operations.iter().filter(|o| o.key == put.key && o.end_ms >= put.start_ms);
-    since.take(TRAIL_MAX).filter_map(|operation| serde_json::to_string(operation).ok()).collect()
+    let Some(named) = named else { return Vec::new() };
+    let all = history.operations.iter();
+    let Some(put) = all.clone().find(|put| put.id == named[0]) else { return Vec::new() };
+    let since = all.filter(|o| o.key == put.key && o.end_ms >= put.start_ms).enumerate();
+    let told = since.filter(|(number, o)| *number < TRAIL_MAX || named.contains(&o.id));
+    told.filter_map(|(_, operation)| serde_json::to_string(operation).ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::check::{Kind, Operation, Outcome};
+
+    #[test]
+    fn the_trail_has_the_operations_that_a_violation_names_however_busy_the_key_is() {
+        let operation = |id: u64| Operation {
+            id,
+            client: 0,
+            op: Kind::Put,
+            key: if id == 3 { "other" } else { "k" }.into(),
+            token_sent: None,
+            token_returned: None,
+            values: vec![],
+            foreign: vec![],
+            acks: vec![],
+            consistency: "quorum".into(),
+            server: "n".into(),
+            start_ms: 10 * id,
+            end_ms: 10 * id + 1,
+            outcome: Outcome::Ok,
+            problem: None,
+            settled: false,
+        };
+        let history = History { operations: (1..100).map(operation).collect() };
+        let returned = Violation::Returned { key: "k".into(), read: 90, id: 2, by: 70 };
+        let id = |line: &String| serde_json::from_str::<Operation>(line).unwrap().id;
+        let told: Vec<u64> = trail(&history, &[returned]).iter().map(id).collect();
+        assert_eq!(told, [2].into_iter().chain(4..33).chain([70, 90]).collect::<Vec<_>>());
+    }
 }

@@ -241,7 +241,7 @@ pub struct Report {
     pub conflicts: usize,
     /// The last operations that did not succeed, each in one line.
     pub failed: Vec<String>,
-    /// What was done with the key of the first value that is missed, from the put of that value on.
+    /// What was done with the key of the first value that is missed or came back, from the put of that value on.
     pub trail: Vec<String>,
 }
 
