@@ -3,12 +3,15 @@
 //! They hold with strict quorums on both sides, as in [`super::regular`]. A write is *known* from its
 //! acknowledgement on, or from the end of the first read that showed it. Then:
 //! - a read shows at most one value;
-//! - a write that was acknowledged before a read began, and that began after another was known, has
+//! - a write that was acknowledged before a read began, and that began after another was known and had ended, has
 //!   overwritten that one: the read does not show it;
 //! - a read shows nothing only if a delete may be the last write, or the life of the key may be over;
-//! - what an earlier read did not show, though it was known before that read began, was beaten, and no
+//! - what an earlier read did not show, though it was known and had ended before that read began, was beaten, and no
 //!   later read shows it. A read of nothing because a life was over proves less: clocks differ, and who says at the same
 //!   moment that the key lives on may be the later one.
+//!
+//! Until a write has ended, its coordinator may make it again above what a replica holds (the covering round of
+//! `core/version/lww.rs`). So it may be shown, be overwritten, and win all the same.
 //!
 //! [`vanished`] holds whoever was counted: a key that nobody deletes and whose life never ends does not become empty.
 
@@ -99,16 +102,22 @@ impl Key<'_> {
         all.filter(move |w| w.outcome == Outcome::Ok && w.end_ms < moment)
     }
 
-    /// A later write that was acknowledged before the read began.
-    fn overwritten(&self, value: u64, read: &Operation) -> Option<u64> {
-        let known = *self.known.get(&value)?;
-        self.done_before(read.start_ms).find(|w| w.start_ms > known).map(|w| w.id)
+    /// The time from which a value is known and is not written again.
+    fn settled(&self, value: u64) -> Option<u64> {
+        let ended = self.puts.get(&value).map_or(0, |put| put.end_ms);
+        Some(ended.max(*self.known.get(&value)?))
     }
 
-    /// An earlier read that did not show the value though it was known.
+    /// A later write that was acknowledged before the read began.
+    fn overwritten(&self, value: u64, read: &Operation) -> Option<u64> {
+        let from = self.settled(value)?;
+        self.done_before(read.start_ms).find(|w| w.start_ms > from).map(|w| w.id)
+    }
+
+    /// An earlier read that did not show the value though it was settled.
     fn beaten(&self, value: u64, read: &Operation) -> Option<u64> {
-        let known = *self.known.get(&value)?;
-        let before = self.reads.iter().filter(|r| r.end_ms < read.start_ms && r.start_ms > known);
+        let from = self.settled(value)?;
+        let before = self.reads.iter().filter(|r| r.end_ms < read.start_ms && r.start_ms > from);
         let proves = |r: &Operation| !r.values.is_empty() || !self.is_last(&self.ends, r);
         before.filter(|r| r.values != [value] && proves(r)).map(|r| r.id).next()
     }
@@ -193,6 +202,25 @@ mod tests {
         assert_eq!(found(&[first, lost, shown, (Get, &[1], Ok, 7, 8)]), returned(4, 1, 3));
         let third = (Put, &[][..], Ok, 7, 8);
         assert_eq!(found(&[first, lost, shown, third, (Get, &[2], Ok, 9, 10)]).len(), 1);
+    }
+
+    #[test]
+    fn a_write_may_come_back_over_what_came_before_its_end_and_over_nothing_later() {
+        let (shown, back) = ((Get, &[1][..], Ok, 2, 3), (Get, &[1][..], Ok, 10, 11));
+        let (other, seen) = ((Put, &[][..], Ok, 4, 5), (Get, &[3][..], Ok, 6, 7));
+        for outcome in [Ok, Unknown] {
+            let ending = |end| found(&[(Put, &[], outcome, 1, end), shown, other, seen, back]);
+            assert_eq!(ending(8), vec![]);
+            assert_eq!(ending(5), returned(5, 1, 4), "it had ended when the other one was read");
+            assert_eq!(ending(3), returned(5, 1, 3), "it had ended when the other one began");
+        }
+    }
+
+    #[test]
+    fn what_a_write_under_way_has_replaced_does_not_come_back() {
+        let (old, new) = ((Put, &[][..], Ok, 1, 2), (Put, &[][..], Ok, 3, 20));
+        let steps = [old, new, (Get, &[2], Ok, 4, 5), (Get, &[1], Ok, 6, 7)];
+        assert_eq!(found(&steps), returned(4, 1, 3));
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! Redis clients of whole nodes under random faults: the last write wins, what was acknowledged and not replaced is there
 //! in the end on every replica, what failed with TRYAGAIN is never seen, and a life changes no value.
 
+use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,7 +11,8 @@ use kvasir::planted::{Bug, Planted};
 use kvasir_tests::load::RedisClient;
 use kvasir_tests::load::http::Ask;
 use kvasir_tests::load::resp::Reply;
-use kvasir_tests::sim::{Sim, Story, hunt, run};
+use kvasir_tests::sim::{Conditions, Sim, Story, hunt, run};
+use tokio::time::Instant;
 
 /// How many seeds a run takes, 4 unless said.
 fn seeds() -> u64 {
@@ -42,6 +45,62 @@ fn one_replica_counted_twice_is_found() {
 async fn said(client: &RedisClient, host: usize, words: &str) -> Reply {
     let words = words.split(' ').map(|word| Bytes::from(word.to_string())).collect();
     client.ask(&format!("n{host}:6379"), &[words]).await.expect("an answer").remove(0)
+}
+
+/// One client sets a key, one changes its life, and one takes its values out. Of each value that is taken out twice: whether
+/// its SET was answered when it was asked for the first time.
+fn taken_out_twice(planted: Planted) -> Vec<bool> {
+    run(async {
+        let mut sim = Sim::new(6381, 3, &[]);
+        (sim.redis, sim.planted) = (true, planted);
+        sim.form(3).await;
+        let [setter, keeper, taker] = [(); 3].map(|()| sim.redis_client(Duration::from_secs(30)));
+        said(&setter, 0, "SET key -").await;
+        sim.weather.set(Conditions { delay_ms: 30, ..Conditions::default() });
+        // So every life that has not reached the host of the SET stands above it.
+        sim.clock_wrong_by(1, 600_000);
+        let going = Cell::new(true);
+        let set = async {
+            let mut answered = BTreeMap::new();
+            for number in 0..3_000 {
+                let reply = said(&setter, 0, &format!("SET key {number}")).await;
+                assert_eq!(reply, Reply::Word("OK".to_string()));
+                answered.insert(Bytes::from(number.to_string()), Instant::now());
+            }
+            going.set(false);
+            answered
+        };
+        let keep = async {
+            while going.get() {
+                said(&keeper, 1, "EXPIRE key 100000").await;
+            }
+        };
+        let take = async {
+            let mut taken: BTreeMap<Bytes, Vec<Instant>> = BTreeMap::new();
+            while going.get() {
+                let asked = Instant::now();
+                if let Reply::Bytes(value) = said(&taker, 2, "GETSET key -").await {
+                    taken.entry(value).or_default().push(asked);
+                }
+            }
+            taken
+        };
+        let (answered, (), taken) = tokio::join!(set, keep, take);
+        let twice = taken.iter().filter(|(_, asked)| asked.len() > 1);
+        twice.filter_map(|(value, asked)| Some(*answered.get(value)? < asked[0])).collect()
+    })
+}
+
+#[test]
+fn the_covering_round_may_bring_a_value_back_until_its_set_is_answered() {
+    let twice = taken_out_twice(Planted::default());
+    println!("{} of 3,000 values were taken out twice", twice.len());
+    assert!(!twice.is_empty() && !twice.contains(&true), "{twice:?}");
+    assert_eq!(
+        taken_out_twice(Planted::bug(Bug::OneRound)).len(),
+        0,
+        "nothing else brings one back"
+    );
 }
 
 #[test]
