@@ -33,6 +33,8 @@ pub struct Figures {
     pub hedged: AtomicU64,
     /// Reads that would have been, had the budget allowed it.
     pub hedges_withheld: AtomicU64,
+    /// Keys that were read from this node's memory where they were asked for, with no batch.
+    pub read_at_once: AtomicU64,
     /// Reads whose owners did not hold the same.
     pub differing: AtomicU64,
     /// Sets sent to owners that lacked something of what a read found.

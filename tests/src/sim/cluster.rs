@@ -347,6 +347,13 @@ impl Sim {
         self.client(Duration::from_secs(20)).ask(&format!("n{host}:9098"), ask).await.ok()
     }
 
+    /// One number of a host's metrics page.
+    pub async fn metric(&self, host: usize, name: &str) -> f64 {
+        let page = self.admin(host, Method::GET, "/metrics", None).await.expect("a page").text();
+        let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        line.unwrap_or_else(|| panic!("no {name}")).parse().expect("a number")
+    }
+
     /// Waits until a host serves.
     pub async fn until_ready(&self, host: usize) {
         let until = Instant::now() + PATIENCE;

@@ -152,12 +152,6 @@ fn a_coordinator_whose_clock_is_behind_does_not_write_what_is_over_already() {
     });
 }
 
-async fn metric(sim: &Sim, host: usize, name: &str) -> f64 {
-    let page = sim.admin(host, Method::GET, "/metrics", None).await.expect("a page").text();
-    let line = page.lines().find(|line| line.starts_with(&format!("{name} ")));
-    line.and_then(|line| line.rsplit(' ').next()?.parse().ok()).expect("a figure")
-}
-
 #[test]
 fn a_clock_an_hour_ahead_is_counted_and_takes_nobody_along() {
     run(async {
@@ -175,10 +169,10 @@ fn a_clock_an_hour_ahead_is_counted_and_takes_nobody_along() {
         assert!(apart > HOUR as u64 - 60_000, "{apart} ms: stored as stamped, and not followed");
         for host in [1, 2] {
             assert_eq!(status(&sim, host, "far0").await, 200, "acknowledged is acknowledged");
-            assert!(metric(&sim, host, "kvasir_clock_stamps_ahead_total").await >= 5.0);
-            assert!(metric(&sim, host, "kvasir_clock_lead_seconds").await < 61.0);
+            assert!(sim.metric(host, "kvasir_clock_stamps_ahead_total").await >= 5.0);
+            assert!(sim.metric(host, "kvasir_clock_lead_seconds").await < 61.0);
         }
-        assert_eq!(metric(&sim, 0, "kvasir_clock_stamps_ahead_total").await, 0.0);
+        assert_eq!(sim.metric(0, "kvasir_clock_stamps_ahead_total").await, 0.0);
         // Set right again, it stamps as the others do.
         sim.clock_wrong_by(0, 0);
         put(&sim, 0, "/v1/kv/b/right?w=all").await;

@@ -43,10 +43,7 @@ async fn within(
 async fn covering_rounds(sim: &Sim) -> u64 {
     let mut all = 0;
     for host in 0..3 {
-        let page = sim.admin(host, Method::GET, "/metrics", None).await.expect("a page").text();
-        let line =
-            page.lines().find(|l| l.starts_with("kvasir_coordinator_covering_rounds_total "));
-        all += line.and_then(|l| l.rsplit(' ').next()?.parse::<u64>().ok()).expect("a count");
+        all += sim.metric(host, "kvasir_coordinator_covering_rounds_total").await as u64;
     }
     all
 }

@@ -25,13 +25,6 @@ async fn get(http: &HttpClient, server: &str, key: usize, r: &str) -> Answer {
     http.ask(server, get).await.expect("an answer")
 }
 
-/// The value of a counter of one host.
-async fn counter(sim: &Sim, host: usize, name: &str) -> f64 {
-    let page = sim.admin(host, Method::GET, "/metrics", None).await.expect("an answer").text();
-    let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    line.unwrap_or_else(|| panic!("no {name}")).parse().expect("a number")
-}
-
 #[test]
 fn owners_that_agree_send_digests_instead_of_values() {
     run(async {
@@ -45,7 +38,7 @@ fn owners_that_agree_send_digests_instead_of_values() {
             let answer = get(&http, &server, key, "all").await;
             assert_eq!((answer.status, answer.body.len()), (200, 16 << 10), "{}", answer.text());
         }
-        assert_eq!(counter(&sim, 0, "kvasir_coordinator_reads_differing_total").await, 0.0);
+        assert_eq!(sim.metric(0, "kvasir_coordinator_reads_differing_total").await, 0.0);
     });
 }
 
@@ -70,8 +63,8 @@ fn a_value_that_only_others_hold_is_fetched_and_kept() {
             let again = get(&http, &servers[0], key, "one").await;
             assert_eq!((again.status, again.body.len()), (200, 4 << 10), "it was repaired before");
         }
-        assert!(counter(&sim, 0, "kvasir_coordinator_reads_differing_total").await > 0.0);
-        assert!(counter(&sim, 0, "kvasir_coordinator_read_repairs_total").await > 0.0);
+        assert!(sim.metric(0, "kvasir_coordinator_reads_differing_total").await > 0.0);
+        assert!(sim.metric(0, "kvasir_coordinator_read_repairs_total").await > 0.0);
     });
 }
 
@@ -108,7 +101,7 @@ fn what_clients_ask_at_the_same_moment_costs_the_others_one_frame() {
         let client = |_| Rc::new(sim.client(Duration::from_secs(30)));
         let clients: Vec<_> = (0..KEYS).map(client).collect();
         let all_at_once = async |method: Method, bucket: &str, bytes: usize| {
-            let calls = counter(&sim, 0, "kvasir_peer_calls_total").await;
+            let calls = sim.metric(0, "kvasir_peer_calls_total").await;
             let each = clients.iter().enumerate().map(|(key, http)| {
                 let level = if method == Method::GET { "r" } else { "w" };
                 let path = format!("/v1/kv/{bucket}/{key}?{level}=all");
@@ -122,7 +115,7 @@ fn what_clients_ask_at_the_same_moment_costs_the_others_one_frame() {
                 let own = answer.status == 200 && answer.body == vec![key as u8; bytes];
                 assert!(answer.status == 204 || own, "{}", answer.text());
             }
-            counter(&sim, 0, "kvasir_peer_calls_total").await - calls
+            sim.metric(0, "kvasir_peer_calls_total").await - calls
         };
         // The connections of all are there afterwards.
         all_at_once(Method::PUT, "a", 10).await;
@@ -144,7 +137,7 @@ fn keys_that_are_read_together_cost_one_call() {
         put_all(&http, &server, 10).await;
         let item = |key| format!(r#"{{"op": "get", "bucket": "b", "key": "{key}"}}"#) + "\n";
         let items: String = (0..8).map(item).collect();
-        let before = counter(&sim, 0, "kvasir_peer_calls_total").await;
+        let before = sim.metric(0, "kvasir_peer_calls_total").await;
         for _ in 0..ROUNDS {
             let mut batch = Ask::new(Method::POST, "/v1/batch?r=quorum");
             batch.body = items.clone().into();
@@ -152,7 +145,7 @@ fn keys_that_are_read_together_cost_one_call() {
             assert_eq!(answer.matches("value_b64").count(), 8, "{answer}");
         }
         // Gossip calls too, and a slow owner is hedged.
-        let calls = counter(&sim, 0, "kvasir_peer_calls_total").await - before;
+        let calls = sim.metric(0, "kvasir_peer_calls_total").await - before;
         assert!(calls < 1.3 * f64::from(ROUNDS), "{calls} calls for {ROUNDS} batches");
     });
 }

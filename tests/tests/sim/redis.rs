@@ -3,11 +3,13 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
 use kvasir::planted::{Bug, Planted};
+use kvasir_storage::disk::memory::{Fault, Op};
 use kvasir_tests::load::RedisClient;
 use kvasir_tests::load::http::Ask;
 use kvasir_tests::load::resp::Reply;
@@ -129,6 +131,48 @@ fn a_wrong_clock_changes_no_life_that_is_given_elsewhere_or_later() {
     });
 }
 
+const AT_ONCE: &str = "kvasir_coordinator_reads_at_once_total";
+
+/// Has database 0 read at a level.
+async fn read_by(sim: &Sim, level: &str) {
+    let mut change = Ask::new(Method::PUT, "/v1/buckets/redis-0");
+    change.body = format!(r#"{{"r": "{level}"}}"#).into();
+    let answer = sim.client(Duration::from_secs(30)).ask(&sim.servers()[0], change).await;
+    assert_eq!(answer.expect("an answer").status, 200);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+}
+
+#[test]
+fn reads_at_once_end_at_a_key_on_disk_and_at_one_that_cannot_be_read() {
+    for readable in [true, false] {
+        run(async {
+            let mut sim = Sim::new(6382, 3, &["storage.flush_age=10s"]);
+            sim.redis = true;
+            sim.form(3).await;
+            let client = sim.redis_client(Duration::from_secs(30));
+            let set = async |keys: &str| {
+                for key in keys.split(' ') {
+                    said(&client, 0, &format!("SET {key} of-{key}")).await;
+                }
+            };
+            set("old older").await;
+            read_by(&sim, "one").await;
+            tokio::time::sleep(Duration::from_secs(30)).await;
+            set("a b c d e f g h").await;
+            if !readable {
+                // Else the read would be left to a reader before it fails.
+                sim.disk(0).set_warm_page_cache(true);
+                sim.disk(0).fail(Fault::from(Some(Op::Read), ".table", 1, ErrorKind::Other));
+            }
+            let keys = "a b c old d e older f g h";
+            let values = keys.split(' ').map(|key| Reply::Bytes(format!("of-{key}").into()));
+            let found = said(&client, 0, &format!("MGET {keys}")).await;
+            assert_eq!(found, Reply::List(values.collect()), "readable: {readable}");
+            assert_eq!(sim.metric(0, AT_ONCE).await, 3.0, "readable: {readable}");
+        });
+    }
+}
+
 #[test]
 fn one_copy_answers_as_a_quorum_does_and_only_where_one_is_enough() {
     const WRITES: &str = "SET text milk; INCRBY number 7; HSET hash a 1; SADD set a; SET short 1 PX 500; SET gone 1; DEL gone";
@@ -143,19 +187,12 @@ fn one_copy_answers_as_a_quorum_does_and_only_where_one_is_enough() {
             let lines = lines.split("; ").map(|line| line.split(' ').map(word).collect());
             client.ask("n0:6379", &lines.collect::<Vec<_>>()).await.expect("an answer")
         };
-        let http = sim.client(Duration::from_secs(30));
-        let server = sim.servers()[0].clone();
-        let read_by = async |level: &str| {
-            let mut change = Ask::new(Method::PUT, "/v1/buckets/redis-0");
-            change.body = format!(r#"{{"r": "{level}"}}"#).into();
-            assert_eq!(http.ask(&server, change).await.expect("an answer").status, 200);
-            tokio::time::sleep(Duration::from_secs(1)).await;
-        };
         ask(WRITES).await;
-        read_by("one").await;
+        read_by(&sim, "one").await;
         let by_one = ask(READS).await;
-        read_by("quorum").await;
+        read_by(&sim, "quorum").await;
         assert_eq!(by_one, ask(READS).await);
+        assert_eq!(sim.metric(0, AT_ONCE).await, 11.0, "all keys by one, and none by a quorum");
         assert_eq!(by_one[1], Reply::Number(1));
         sim.isolate(0);
         let alone = ask(READS).await;

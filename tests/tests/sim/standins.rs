@@ -67,21 +67,13 @@ async fn until_down(sim: &Sim, host: usize, count: usize) {
     }
 }
 
-/// One number of a host's metrics page.
-async fn metric(sim: &Sim, host: usize, name: &str) -> f64 {
-    let answer = sim.admin(host, Method::GET, "/metrics", None).await.expect("an answer");
-    let text = answer.text();
-    let line = text.lines().find(|line| line.split(' ').next() == Some(name));
-    line.and_then(|line| line.split(' ').nth(1)?.parse().ok()).unwrap_or_else(|| panic!("{name}"))
-}
-
 /// Waits until no host keeps anything for another.
 async fn until_handed_back(sim: &Sim, hosts: usize) {
     let until = Instant::now() + PATIENCE;
     for host in 0..hosts {
         loop {
-            let kept = metric(sim, host, "kvasir_handoff_copies").await
-                + metric(sim, host, "kvasir_handoff_hints").await;
+            let kept = sim.metric(host, "kvasir_handoff_copies").await
+                + sim.metric(host, "kvasir_handoff_hints").await;
             if kept == 0.0 {
                 break;
             }
@@ -146,7 +138,7 @@ fn with_both_other_owners_down_a_write_names_one_owner_and_one_stand_in() {
         let mut returned = 0.0;
         for host in &others {
             assert_eq!(replica(&sim, *host, "k").await, (false, vec![]), "kept apart");
-            returned += metric(&sim, *host, "kvasir_handoff_copies_returned_total").await;
+            returned += sim.metric(*host, "kvasir_handoff_copies_returned_total").await;
         }
         assert!(returned >= 2.0, "{returned} copies went back");
     });
@@ -217,7 +209,7 @@ async fn with_one_down(sets: &[&str], keys: usize) -> (Sim, usize, f64) {
         let put = ask(&http, &servers[key % 2], Method::PUT, &path, "v").await;
         assert_eq!(put.status, 204, "{}", put.text());
         assert!(acks(&put).1.is_empty(), "no machine is left to stand in");
-        most = most.max(metric(&sim, key % 2, "kvasir_handoff_hint_bytes").await);
+        most = most.max(sim.metric(key % 2, "kvasir_handoff_hint_bytes").await);
     }
     sim.start(2);
     sim.until_ready(2).await;
@@ -234,7 +226,7 @@ fn a_node_that_was_down_catches_up_by_hints_alone() {
     run(async {
         let (sim, held, _) = with_one_down(&[], 60).await;
         assert_eq!(held, 60);
-        assert!(metric(&sim, 2, "kvasir_handoff_taken_back_total").await >= 60.0);
+        assert!(sim.metric(2, "kvasir_handoff_taken_back_total").await >= 60.0);
     });
 }
 
@@ -248,7 +240,7 @@ fn a_hint_that_a_full_disk_kept_from_being_erased_goes_when_there_is_room_again(
         until_down(&sim, 0, 1).await;
         let put = ask(&http, &sim.servers()[0], Method::PUT, "/v1/kv/b/k?w=2", "v").await;
         assert_eq!(put.status, 204, "{}", put.text());
-        assert_eq!(metric(&sim, 0, "kvasir_handoff_hints").await, 1.0);
+        assert_eq!(sim.metric(0, "kvasir_handoff_hints").await, 1.0);
         sim.disk(0).set_capacity(Some(0));
         sim.start(2);
         sim.until_ready(2).await;
@@ -258,7 +250,7 @@ fn a_hint_that_a_full_disk_kept_from_being_erased_goes_when_there_is_room_again(
             sleep(Duration::from_millis(200)).await;
         }
         sleep(Duration::from_secs(5)).await;
-        let kept = metric(&sim, 0, "kvasir_handoff_hints").await;
+        let kept = sim.metric(0, "kvasir_handoff_hints").await;
         assert_eq!(kept, 1.0, "a full disk took the erase: the test shows nothing");
         sim.disk(0).set_capacity(None);
         until_handed_back(&sim, 3).await;
@@ -272,7 +264,7 @@ fn hints_stay_below_their_cap_and_what_overflowed_is_counted() {
         assert!((1.0..=1_024.0).contains(&most), "{most} bytes of hints");
         let mut dropped = 0.0;
         for host in 0..2 {
-            dropped += metric(&sim, host, "kvasir_handoff_hints_overflowed_total").await;
+            dropped += sim.metric(host, "kvasir_handoff_hints_overflowed_total").await;
         }
         assert!(held > 0 && held < 60, "{held} of 60 came back by hints");
         assert_eq!(held as f64 + dropped, 60.0, "every missed write was noted or counted");
@@ -283,8 +275,8 @@ fn hints_stay_below_their_cap_and_what_overflowed_is_counted() {
 fn hints_too_old_are_dropped_and_counted() {
     run(async {
         let (sim, held, _) = with_one_down(&["handoff.hints_max_age=1ms"], 20).await;
-        let expired = metric(&sim, 0, "kvasir_handoff_hints_expired_total").await
-            + metric(&sim, 1, "kvasir_handoff_hints_expired_total").await;
+        let expired = sim.metric(0, "kvasir_handoff_hints_expired_total").await
+            + sim.metric(1, "kvasir_handoff_hints_expired_total").await;
         assert_eq!((held, expired), (0, 20.0));
     });
 }
@@ -316,8 +308,8 @@ fn a_stand_in_at_its_cap_refuses_before_it_acknowledges() {
         assert!(!taken.is_empty() && taken.len() < 60, "{} of 60 were taken", taken.len());
         let mut refused = 0.0;
         for host in &others {
-            assert!(metric(&sim, *host, "kvasir_handoff_copy_bytes").await <= 2048.0);
-            refused += metric(&sim, *host, "kvasir_handoff_copies_refused_total").await;
+            assert!(sim.metric(*host, "kvasir_handoff_copy_bytes").await <= 2048.0);
+            refused += sim.metric(*host, "kvasir_handoff_copies_refused_total").await;
         }
         assert!(refused > 0.0);
         sim.heal();
@@ -396,7 +388,7 @@ async fn story(seed: u64) -> History {
     settle(&plan, &aim, &sim.client(Duration::from_secs(5)), &recorder).await;
     let mut copies = 0.0;
     for host in 0..5 {
-        copies += metric(&sim, host, "kvasir_handoff_copies_returned_total").await;
+        copies += sim.metric(host, "kvasir_handoff_copies_returned_total").await;
     }
     println!("seed {seed}: {copies} stand-in copies went back");
     assert!(copies > 0.0, "seed {seed}: nobody stood in");

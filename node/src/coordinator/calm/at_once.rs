@@ -1,6 +1,8 @@
 //! Reads for which this node's own copy is enough and lies in memory: they are answered where they are asked, with no batch,
 //! no task and nothing to wait for.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use bytes::Bytes;
 use kvasir_core::version::{Key, Step, Told};
 
@@ -25,13 +27,11 @@ impl Calm<'_> {
         let Some(_pass) = self.enter() else { return };
         let (replica, now_ms) = (&self.this.replica, self.now_ms());
         replica.store().prefetch(own.iter().map(|(key, _)| key));
-        for (key, step) in &own {
-            let Some(found) = replica.store().get_cached(key) else { return };
+        let told = own.iter().map_while(|(key, step)| {
             // What this node cannot read, others may have.
-            let Ok(set) = replica.found(key, found) else { return };
-            if !tell(Key::of(&set, now_ms).take(step)) {
-                return;
-            }
-        }
+            let set = replica.found(key, replica.store().get_cached(key)?).ok()?;
+            tell(Key::of(&set, now_ms).take(step)).then_some(())
+        });
+        self.this.learned.figures.read_at_once.fetch_add(told.count() as u64, Relaxed);
     }
 }

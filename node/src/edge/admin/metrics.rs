@@ -418,6 +418,11 @@ impl Page {
                 "Reads that asked nobody more for want of budget.",
                 &figures.hedges_withheld,
             ),
+            (
+                "reads_at_once",
+                "Keys of Redis pipelines that were read from this node's memory, with no batch.",
+                &figures.read_at_once,
+            ),
             ("reads_differing", "Reads whose owners did not hold the same.", &figures.differing),
             ("read_repairs", "Sets sent to owners that lacked something.", &figures.repairs),
             ("forwards", "Requests handed to a node that owns the key.", &figures.forwarded),

@@ -12,8 +12,8 @@ use kvasir_tests::sim::{Story, hunt, run};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    PATIENCE, aim, all, ask, filled, hosts, load, metric, plan, put, refused, three_and_three,
-    two_centers, until_down, until_equal,
+    PATIENCE, aim, all, ask, filled, hosts, load, plan, put, refused, three_and_three, two_centers,
+    until_down, until_equal,
 };
 
 #[test]
@@ -150,11 +150,11 @@ fn stand_ins_stay_in_their_data_center_and_hand_back_to_both() {
         }
         until_equal(&sim, 8, 1, 6).await;
         let until = Instant::now() + PATIENCE;
-        while metric(&sim, spare, "kvasir_handoff_copies").await > 0.0 {
+        while sim.metric(spare, "kvasir_handoff_copies").await > 0.0 {
             assert!(Instant::now() < until, "the copy stays where it is");
             sleep(Duration::from_secs(1)).await;
         }
-        assert!(metric(&sim, spare, "kvasir_handoff_copies_returned_total").await >= 1.0);
+        assert!(sim.metric(spare, "kvasir_handoff_copies_returned_total").await >= 1.0);
     });
 }
 

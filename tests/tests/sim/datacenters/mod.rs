@@ -88,19 +88,11 @@ async fn refused(sim: &Sim, host: usize, method: Method, path: &str) -> Vec<Stri
     names
 }
 
-/// One number of a host's metrics page.
-async fn metric(sim: &Sim, host: usize, name: &str) -> f64 {
-    let answer = sim.admin(host, Method::GET, "/metrics", None).await.expect("an answer");
-    let text = answer.text();
-    let line = text.lines().find(|line| line.split(' ').next() == Some(name));
-    line.and_then(|line| line.split(' ').nth(1)?.parse().ok()).unwrap_or_else(|| panic!("{name}"))
-}
-
 /// The same, over hosts.
 async fn sum(sim: &Sim, hosts: &[usize], name: &str) -> f64 {
     let mut sum = 0.0;
     for host in hosts {
-        sum += metric(sim, *host, name).await;
+        sum += sim.metric(*host, name).await;
     }
     sum
 }
