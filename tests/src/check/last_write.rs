@@ -103,20 +103,20 @@ impl Key<'_> {
     }
 
     /// The time from which a value is known and is not written again.
-    fn settled(&self, value: u64) -> Option<u64> {
+    fn final_from(&self, value: u64) -> Option<u64> {
         let ended = self.puts.get(&value).map_or(0, |put| put.end_ms);
         Some(ended.max(*self.known.get(&value)?))
     }
 
     /// A later write that was acknowledged before the read began.
     fn overwritten(&self, value: u64, read: &Operation) -> Option<u64> {
-        let from = self.settled(value)?;
+        let from = self.final_from(value)?;
         self.done_before(read.start_ms).find(|w| w.start_ms > from).map(|w| w.id)
     }
 
-    /// An earlier read that did not show the value though it was settled.
+    /// An earlier read that did not show the value though it was known and had ended.
     fn beaten(&self, value: u64, read: &Operation) -> Option<u64> {
-        let from = self.settled(value)?;
+        let from = self.final_from(value)?;
         let before = self.reads.iter().filter(|r| r.end_ms < read.start_ms && r.start_ms > from);
         let proves = |r: &Operation| !r.values.is_empty() || !self.is_last(&self.ends, r);
         before.filter(|r| r.values != [value] && proves(r)).map(|r| r.id).next()

@@ -20,7 +20,7 @@
 //!   and the second round is above all that the majority named. What outranks a later round was written at the same
 //!   time and may win. This needs W above N/2 and no stand-in that never heard of the earlier write.
 //! - A round can be read before the next one is made, and the next one covers what was written over it meanwhile. So a
-//!   value may show twice, which a first round that only reads would prevent, at twice the price of every write.
+//!   value may show twice. A first round that only reads would prevent that, and cost every write one more round trip.
 //! - If a round fails after an earlier one was stored, the outcome is `unknown`, never `not applied`.
 //! - The token covers what the client had seen and the dot of the last round, so it fits whatever the coordinator
 //!   covered.
