@@ -1,13 +1,17 @@
 //! What the requests of one worker bring in the same turn and is worked on as one.
 //!
 //! The first of a kind begins a batch, and has it worked on after every request that has arrived by now: so a batch is large
-//! when there is much to do, and nobody waits for one when there is not.
+//! when there is much to do, and nobody waits for one when there is not. Where several came, more are likely to lie in
+//! the sockets by the time that those were read: they are taken along, without a wait for any that is not there yet.
 
 use std::any::Any;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use futures_util::future::LocalBoxFuture;
+
+/// How often the sockets are looked at again while each look brings more.
+const LOOKS_MAX: usize = 3;
 
 /// Requests that go together.
 pub trait Batch: Any {
@@ -17,7 +21,11 @@ pub trait Batch: Any {
 
 /// The batches of one worker that have not begun.
 #[derive(Default)]
-pub struct Turn(RefCell<Vec<Box<dyn Batch>>>);
+pub struct Turn {
+    batches: RefCell<Vec<Box<dyn Batch>>>,
+    /// In all of them.
+    requests: Cell<usize>,
+}
 
 impl Turn {
     /// Adds a request to the first batch that takes it, or to a new one.
@@ -27,15 +35,10 @@ impl Turn {
         new: impl FnOnce() -> B,
         add: impl FnOnce(&mut B),
     ) {
-        let mut waiting = self.0.borrow_mut();
-        if waiting.is_empty() {
-            let turn = self.clone();
-            tokio::task::spawn_local(async move {
-                for batch in turn.0.take() {
-                    tokio::task::spawn_local(batch.work());
-                }
-            });
+        if self.requests.replace(self.requests.get() + 1) == 0 {
+            tokio::task::spawn_local(self.clone().begin());
         }
+        let mut waiting = self.batches.borrow_mut();
         let batches = waiting.iter_mut().filter_map(|batch| {
             let batch: &mut dyn Any = &mut **batch;
             batch.downcast_mut::<B>()
@@ -47,12 +50,24 @@ impl Turn {
         add(&mut batch);
         waiting.push(Box::new(batch));
     }
+
+    async fn begin(self: Rc<Self>) {
+        let mut seen = 1;
+        for _ in 0..LOOKS_MAX {
+            if std::mem::replace(&mut seen, self.requests.get()) == self.requests.get() {
+                break;
+            }
+            tokio::task::yield_now().await;
+        }
+        self.requests.set(0);
+        for batch in self.batches.take() {
+            tokio::task::spawn_local(batch.work());
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
-
     use futures_util::FutureExt;
 
     use super::*;
@@ -90,5 +105,38 @@ mod tests {
             assert_eq!(begun.get(), 2);
         };
         tokio::task::LocalSet::new().run_until(work).await;
+    }
+
+    /// How large the batches are, where so many requests come from one look at the sockets to the next.
+    async fn sizes(arrivals: &[u32]) -> Vec<usize> {
+        let (turn, out) = (Rc::new(Turn::default()), Rc::new(RefCell::new(Vec::new())));
+        let work = async {
+            for &count in arrivals {
+                for number in 0..count {
+                    let new = || Sum { even: true, numbers: Vec::new(), out: out.clone() };
+                    turn.join(|_: &Sum| true, new, |batch: &mut Sum| batch.numbers.push(number));
+                }
+                tokio::task::yield_now().await;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        };
+        tokio::task::LocalSet::new().run_until(work).await;
+        out.take().iter().map(Vec::len).collect()
+    }
+
+    #[tokio::test]
+    async fn a_lone_request_waits_for_nobody() {
+        assert_eq!(sizes(&[1, 1, 1]).await, [1, 1, 1]);
+    }
+
+    #[tokio::test]
+    async fn several_take_along_what_came_meanwhile() {
+        assert_eq!(sizes(&[2, 1, 1]).await, [4]);
+        assert_eq!(sizes(&[2, 0, 1]).await, [2, 1]);
+    }
+
+    #[tokio::test]
+    async fn requests_that_never_pause_keep_no_batch_from_beginning() {
+        assert_eq!(sizes(&[2; 2 * (1 + LOOKS_MAX)]).await, [2 * (1 + LOOKS_MAX); 2]);
     }
 }

@@ -85,7 +85,7 @@ async fn cluster(seed: u64, sets: &[&str]) -> Rc<Sim> {
 #[test]
 fn three_times_what_a_cluster_can_do_leaves_it_doing_what_it_can() {
     run(async {
-        let sim = cluster(91, &["http.requests_max=256"]).await;
+        let sim = cluster(91, &["http.requests_max=128"]).await;
         let (volley, client) = (volley(&sim), || sim.client(10 * SECOND));
         let peak = peak(&sim, &volley, 24).await;
         let going = Rc::new(Cell::new(true));
