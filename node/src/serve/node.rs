@@ -414,7 +414,14 @@ impl Worker {
         });
         let feeling = tokio::task::spawn_local(async move { pressure.run().await });
         let server = Rc::new(Server::new(Rc::new(api), limits, stats, wall_ms));
-        server.run(Accepting(http), shared.drain.clone(), grace).await;
+        // As a task it is polled when a client connects; this future is, whenever any task of the worker has work.
+        let serving =
+            tokio::task::spawn_local(server.run(Accepting(http), shared.drain.clone(), grace));
+        if let Err(ended) = serving.await
+            && let Ok(panic) = ended.try_into_panic()
+        {
+            std::panic::resume_unwind(panic);
+        }
         if let Some(serving) = redis {
             // It ends within its own grace, which began at the same moment.
             let _ = serving.await;
