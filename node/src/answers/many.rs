@@ -6,7 +6,7 @@ use kvasir_storage::key::TableKey;
 
 use super::{Handler, Sent, not_formed, set_of};
 use crate::peer::{Many, Refusal, Reply, Told};
-use crate::replica::{Pass, local};
+use crate::replica::{Hashing, Pass, local};
 
 impl Handler {
     /// Leave to work on these keys, which this node must own as they are.
@@ -30,16 +30,26 @@ impl Handler {
     }
 
     /// The digest of what is held under each key.
-    pub(super) async fn digests(&self, keys: &Many<()>) -> Result<Reply, Refusal> {
+    pub(super) async fn digests(
+        &self,
+        keys: &Many<()>,
+        hash: Hashing<'_>,
+    ) -> Result<Reply, Refusal> {
         let (keys, _pass) = self.enter_many(keys)?;
         let replica = &self.coordinate.replica;
         replica.store().prefetch(keys.iter());
         let reading: Vec<_> = keys.iter().map(|key| replica.store().get(key)).collect();
         let mut digests = Vec::with_capacity(keys.len());
         for (key, read) in keys.iter().zip(reading) {
-            digests.push(replica.digest(key, read.await)?);
+            digests.push(replica.digest(key, read.await, hash)?);
         }
         Ok(Reply::Digests(digests))
+    }
+
+    /// The same by the keyed hash, whose key is the same in every document of a cluster.
+    pub(super) async fn keyed_digests(&self, keys: &Many<()>) -> Result<Reply, Refusal> {
+        let formed = self.coordinate.views.load().formed.clone().ok_or_else(not_formed)?;
+        self.digests(keys, Hashing::Keyed(&formed.tree_key)).await
     }
 
     /// Merges a set into the record of each key, and answers once all of them are as durable as was asked.

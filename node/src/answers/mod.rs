@@ -26,7 +26,7 @@ use crate::coordinator::wire::{Answer, Order};
 use crate::edge::http::stats::HttpStats;
 use crate::peer::{Hello, Incoming, PeerHandler, Refusal, Relay, Reply, Request, Route, Scan};
 use crate::planted::Bug;
-use crate::replica::{Duty, Holder, Moving, Pass, View, moving};
+use crate::replica::{Duty, Hashing, Holder, Moving, Pass, View, moving};
 
 /// How long a request waits for a document that its sender knows already.
 const ON_ITS_WAY: Duration = Duration::from_millis(500);
@@ -134,7 +134,8 @@ impl Handler {
                 Box::pin(self.give((partition, since, from), at)).await
             }
             Request::MoveReport => self.report_moves(),
-            Request::ReadDigests(keys) => Box::pin(self.digests(&keys)).await,
+            Request::ReadDigests(keys) => Box::pin(self.digests(&keys, Hashing::Sha256)).await,
+            Request::ReadKeyedDigests(keys) => Box::pin(self.keyed_digests(&keys)).await,
             Request::ApplyAll { sets, durability } => {
                 Box::pin(self.apply_all(sent, &sets, durability)).await
             }
@@ -189,7 +190,8 @@ impl Handler {
     async fn digest(&self, sent: Sent, bucket: &Bytes, key: &Bytes) -> Result<Reply, Refusal> {
         let (table_key, _pass) = self.admit(sent, Duty::Answer, bucket, key).await?;
         let replica = &self.coordinate.replica;
-        Ok(Reply::Digest(replica.digest(&table_key, replica.store().get(&table_key).await)?))
+        let found = replica.store().get(&table_key).await;
+        Ok(Reply::Digest(replica.digest(&table_key, found, Hashing::Sha256)?))
     }
 
     async fn stand_in(
@@ -427,5 +429,7 @@ fn must_own(view: &View, bucket: &[u8], key: &[u8]) -> Result<(), Refusal> {
     if owned { Ok(()) } else { Err(Refusal::NotOwner { epoch: ring.epoch() }) }
 }
 
+#[cfg(test)]
+mod digests_tests;
 #[cfg(test)]
 mod tests;

@@ -2,8 +2,6 @@
 //! stamp: it is the coordinator's, not the forwarder's, that says whether it is too old, here and at everybody to
 //! whom it is passed on. A write that comes too late is not begun.
 
-use std::collections::BTreeMap;
-
 use kvasir_core::handoff::Cap;
 use kvasir_core::id::ClusterId;
 use kvasir_core::quorum::Level;
@@ -25,7 +23,7 @@ use crate::replica::{Formed, Replica, StandIns, Trees, Views};
 use crate::seam::Clock;
 
 /// This node's generation.
-const NOW: u64 = 5;
+pub(super) const NOW: u64 = 5;
 
 struct Still;
 
@@ -35,12 +33,16 @@ impl Clock for Still {
     }
 }
 
-fn id(number: u8) -> NodeId {
+pub(super) fn id(number: u8) -> NodeId {
     NodeId::from_bytes([number; 16])
 }
 
 /// Nodes 1 and 2 hold the copies of `here`, node 3 that of `there`.
 fn document() -> Document {
+    document_of(&[("here", 2), ("there", 1)])
+}
+
+pub(super) fn document_of(replication: &[(&str, u32)]) -> Document {
     let place = |number: u8| Member {
         machine: format!("m{number}"),
         rack: String::new(),
@@ -49,14 +51,15 @@ fn document() -> Document {
         weight: 1,
         state: MemberState::Active,
     };
+    let nodes = replication.iter().map(|(_, copies)| *copies as u8).sum();
     let new = NewCluster {
         cluster_id: ClusterId::from_bytes([1; 16]),
         cluster_name: "test".into(),
         seed: 1,
         token_secret: TokenSecret([1; 32]),
         partition_bits: 0,
-        members: (1..=3).map(|number| (id(number), place(number))).collect(),
-        replication: BTreeMap::from([("here".into(), 2), ("there".into(), 1)]),
+        members: (1..=nodes).map(|number| (id(number), place(number))).collect(),
+        replication: replication.iter().map(|&(name, copies)| (name.into(), copies)).collect(),
         defaults: BucketSettings::default(),
     };
     Document::first(new).expect("machines enough").0
@@ -70,16 +73,21 @@ fn store(dir: &str) -> Arc<Store> {
 
 /// Node 1 at generation [`NOW`], which can reach nobody.
 fn forwarder() -> Handler {
+    node(1, document(), &MemoryNet::new())
+}
+
+/// A node at generation [`NOW`] that has heard of no other.
+pub(super) fn node(number: u8, document: Document, net: &MemoryNet) -> Handler {
     let parts = (store("store"), Arc::new(Trees::off()));
-    let minter = Arc::new(Minter::new(1));
+    let minter = Arc::new(Minter::new(number.into()));
     let replica = Arc::new(Replica::new(parts, minter, Arc::new(Still), Planted::default()));
     replica.generation().reached(NOW);
-    let formed = Some(Arc::new(Formed::new(Sealed::new(document()))));
-    let view = View { formed, generation: NOW, ..View::blank(id(1), "here") };
+    let formed = Some(Arc::new(Formed::new(Sealed::new(document))));
+    let view = View { formed, generation: NOW, ..View::blank(id(number), "here") };
     let cap = Cap { max_bytes: 1_000 };
     let standins = StandIns::new(store("standins"), Arc::clone(&replica), cap, cap);
-    let net = MemoryNet::new().host("one");
-    let me = Me::new(Hello::blank(id(1), 1, 1));
+    let net = net.host(&format!("n{number}"));
+    let me = Me::new(Hello::blank(id(number), 1, 1));
     let peers = Peers::new(net, me, PoolLimits::default(), Arc::new(PeerStats::default()), 1);
     let coordinate = Rc::new(Coordinate {
         replica: Arc::clone(&replica),
@@ -155,7 +163,7 @@ async fn a_relayed_write_of_an_old_generation_is_refused_and_passed_on_to_nobody
 }
 
 /// A put that one copy is enough for.
-fn put(bucket: &Bytes, key: &Bytes) -> PutRequest {
+pub(super) fn put(bucket: &Bytes, key: &Bytes) -> PutRequest {
     PutRequest {
         caller: Caller::Nobody,
         bucket: bucket.clone(),

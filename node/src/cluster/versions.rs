@@ -15,6 +15,11 @@ pub(super) fn speaks_0_4(version: &str) -> bool {
     is_from(version, 4)
 }
 
+/// Whether it knows what 0.5 brought: digests by a keyed hash.
+pub(super) fn speaks_0_5(version: &str) -> bool {
+    is_from(version, 5)
+}
+
 fn is_from(version: &str, minor: u32) -> bool {
     let mut numbers = version.split('.').map(|part| part.parse::<u32>().unwrap_or(0));
     (numbers.next(), numbers.next()) >= (Some(0), Some(minor))
@@ -27,17 +32,19 @@ mod tests {
     #[test]
     fn what_a_version_brought_is_known_from_then_on() {
         for (version, knows) in [
-            ("0.1.0", [false; 3]),
-            ("0.1.9+disk-full", [false; 3]),
-            ("", [false; 3]),
-            ("0.2.0", [true, false, false]),
-            ("0.3.0+disk-full", [true, true, false]),
-            ("0.4.0", [true; 3]),
-            ("1.0.0", [true; 3]),
+            ("0.1.0", [false; 4]),
+            ("0.1.9+disk-full", [false; 4]),
+            ("", [false; 4]),
+            ("0.2.0", [true, false, false, false]),
+            ("0.3.0+disk-full", [true, true, false, false]),
+            ("0.4.0", [true, true, true, false]),
+            ("0.5.0", [true; 4]),
+            ("1.0.0", [true; 4]),
         ] {
-            let told = [speaks_0_2(version), speaks_0_3(version), speaks_0_4(version)];
+            let told =
+                [speaks_0_2, speaks_0_3, speaks_0_4, speaks_0_5].map(|speaks| speaks(version));
             assert_eq!(told, knows, "{version}");
         }
-        assert!(speaks_0_4(env!("CARGO_PKG_VERSION")));
+        assert!(speaks_0_5(env!("CARGO_PKG_VERSION")));
     }
 }

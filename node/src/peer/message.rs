@@ -118,6 +118,8 @@ pub enum Request {
     },
     /// Send the sum of the hash tree over a part of the partition.
     Sum(Node),
+    /// As [`Request::ReadDigests`], by the keyed hash of the trees instead of SHA-256. From 0.5 on.
+    ReadKeyedDigests(Many<()>),
 }
 
 /// A write for all owners in a data center, sent to one of them. The frame's route and stamp are for all.
@@ -234,7 +236,7 @@ pub enum Reply {
     /// The answer to [`Request::Relay`]: what became of it at each owner that has answered, the one that was
     /// asked too.
     Relayed(Vec<(NodeId, Told)>),
-    /// The answer to [`Request::ReadDigests`], in its order: as [`Reply::Digest`].
+    /// The answer to [`Request::ReadDigests`] or [`Request::ReadKeyedDigests`], in its order: as [`Reply::Digest`].
     Digests(Vec<Option<[u8; 16]>>),
     /// The answer to [`Request::ApplyAll`], in its order.
     AppliedAll(Vec<Told>),
@@ -375,6 +377,7 @@ impl Request {
             | Self::Repair(_)
             | Self::Relay(_)
             | Self::ReadDigests(_)
+            | Self::ReadKeyedDigests(_)
             | Self::ApplyAll { .. }
             | Self::Sum(_)
             | Self::Reclaim(_) => Class::Data,
@@ -401,6 +404,7 @@ impl Request {
             | Self::CoordinateAsStandIn(_)
             | Self::Scan(_)
             | Self::ReadDigests(_)
+            | Self::ReadKeyedDigests(_)
             | Self::ApplyAll { .. }
             | Self::Sum(_)
             | Self::Relay(_) => Some(Work::Replica),
@@ -414,6 +418,7 @@ impl Request {
             Self::Read { .. }
                 | Self::ReadDigest { .. }
                 | Self::ReadDigests(_)
+                | Self::ReadKeyedDigests(_)
                 | Self::ReadStandIn { .. }
                 | Self::Scan(_)
                 | Self::Sum(_)
@@ -446,6 +451,7 @@ impl Request {
             Self::ReadDigests(_) => "read_digests",
             Self::ApplyAll { .. } => "apply_all",
             Self::Sum(_) => "sum",
+            Self::ReadKeyedDigests(_) => "read_keyed_digests",
         }
     }
 
@@ -472,7 +478,7 @@ impl Request {
             }
             Self::Scan(scan) => scan.check()?,
             Self::Relay(relay) => relay.check()?,
-            Self::ReadDigests(keys) => keys.check()?,
+            Self::ReadDigests(keys) | Self::ReadKeyedDigests(keys) => keys.check()?,
             Self::ApplyAll { sets, .. } => sets.check()?,
             Self::Sum(node) if !node.is_valid() => {
                 let (what, bytes) = ("depth", usize::from(node.depth));
@@ -629,6 +635,7 @@ mod tests {
             Request::ApplyAll { sets: many(1, 1, Bytes::new()), durability: Durability::Group },
             Request::Scan(Scan { bucket: Bytes::new(), ..scan(0, NAME_MAX_BYTES + 1, 1) }),
             Request::Sum(Node { depth: BITS_MAX, index: 1 }),
+            Request::ReadKeyedDigests(many(MANY_MAX, KEY_MAX_BYTES, ())),
         ] {
             assert_eq!(Request::decode(&request.encode()), Ok(request));
         }
@@ -685,6 +692,7 @@ mod tests {
             assert!(Request::decode(&bad.encode()).is_err());
         }
         for bad in [many(MANY_MAX + 1, 1, ()), many(1, 0, ()), many(1, KEY_MAX_BYTES + 1, ())] {
+            assert!(Request::decode(&Request::ReadKeyedDigests(bad.clone()).encode()).is_err());
             assert!(Request::decode(&Request::ReadDigests(bad).encode()).is_err());
         }
         let deep = Request::Sum(Node { depth: BITS_MAX + 1, index: 0 });

@@ -17,6 +17,7 @@ use kvasir_storage::{Applied, Change, ReadError, Store, TableKey, Ticket, WriteE
 
 use super::error::LocalError;
 use super::generation::Generation;
+use super::hashing::Hashing;
 use super::leaving::Leaving;
 use super::room::Room;
 use super::trees::Trees;
@@ -291,9 +292,10 @@ impl Replica {
         &self,
         key: &TableKey,
         found: Result<Option<Bytes>, ReadError>,
+        hash: Hashing<'_>,
     ) -> Result<Option<[u8; 16]>, LocalError> {
-        let digest = found?.as_deref().map(Record::digest).transpose()?.flatten();
-        Ok(digest.map(|digest| digest.0).filter(|digest| !self.leaving.has(key, || *digest)))
+        let Some(record) = found? else { return Ok(None) };
+        Ok(hash.of(&record)?.filter(|_| !self.leaves(key, &record)))
     }
 
     /// Whether what is stored under a key is about to be erased by all owners, and so offered to nobody.

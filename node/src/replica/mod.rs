@@ -10,6 +10,7 @@
 pub mod compare;
 mod error;
 pub mod generation;
+mod hashing;
 pub mod holder;
 mod leaving;
 pub mod local;
@@ -24,6 +25,7 @@ pub mod view;
 
 pub use error::LocalError;
 pub use generation::Generation;
+pub use hashing::Hashing;
 pub use holder::Holder;
 pub use local::{Minted, Order, Replica, Writes};
 pub use move_tally::MoveFigures;

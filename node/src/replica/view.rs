@@ -21,6 +21,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use arc_swap::ArcSwap;
 use kvasir_core::gossip::Status;
 use kvasir_core::id::NodeId;
+use kvasir_core::merkle::TreeKey;
 use kvasir_core::reclaim::Report;
 use kvasir_core::ring::moves::{self, Admission, Condition, Holder, LocalCopy, Place};
 use kvasir_core::ring::{Partition, Ring, Sealed, Slot};
@@ -45,6 +46,8 @@ pub struct Member {
     pub parts: bool,
     /// It can list all buckets at once.
     pub lists_all: bool,
+    /// It makes digests by [`Hashing::Keyed`](super::Hashing).
+    pub keyed_digests: bool,
     /// What it told last of its generation, its document and its stand-in copies.
     pub report: Report,
     /// Boot and nonce of the process that carries its id.
@@ -67,6 +70,8 @@ pub struct Formed {
     pub ring: Ring,
     /// Signs and checks tokens.
     pub token_key: TokenKey,
+    /// Makes the digests by which reads compare copies.
+    pub tree_key: TreeKey,
     /// How many work on local copies who entered under this document.
     inside: AtomicU64,
 }
@@ -75,7 +80,8 @@ impl Formed {
     /// Prepares a chosen document for requests.
     pub fn new(document: Sealed) -> Self {
         let token_key = TokenKey::new(document.token_secret.0);
-        Self { ring: Ring::new(document), token_key, inside: AtomicU64::new(0) }
+        let tree_key = TreeKey::new(&document.token_secret.0);
+        Self { ring: Ring::new(document), token_key, tree_key, inside: AtomicU64::new(0) }
     }
 }
 
@@ -435,6 +441,7 @@ pub(crate) mod tests {
             several: true,
             parts: true,
             lists_all: true,
+            keyed_digests: true,
             process: (5, 40),
         };
         let alive = listed(Status::Alive);

@@ -85,9 +85,20 @@ impl Record {
     /// # Errors
     /// The bytes do not begin as a record does. Whether the set can be read is not looked at.
     pub fn digest(record: &[u8]) -> Result<Option<Digest>, CodecError> {
+        Self::digest_by(record, Digest::of)
+    }
+
+    /// As [`Self::digest`], by another hash of the set's canonical bytes.
+    ///
+    /// # Errors
+    /// As [`Self::digest`].
+    pub fn digest_by<T>(
+        record: &[u8],
+        hash: impl FnOnce(&[u8]) -> T,
+    ) -> Result<Option<T>, CodecError> {
         match Self::set_bytes(record) {
-            Some(set) => Ok((set.len() > EMPTY_SET_BYTES).then(|| Digest::of(set))),
-            None => Self::decode(record).map(|record| Some(record.set.digest())),
+            Some(set) => Ok((set.len() > EMPTY_SET_BYTES).then(|| hash(set))),
+            None => Self::decode(record).map(|record| Some(hash(&record.set.encode()))),
         }
     }
 

@@ -56,6 +56,8 @@ pub(super) struct Place {
     others: Others,
     /// All of them understand frames of several keys.
     several: bool,
+    /// All of them make digests by the keyed hash.
+    keyed_digests: bool,
 }
 
 impl<'a> Calm<'a> {
@@ -113,8 +115,19 @@ impl<'a> Calm<'a> {
         }
         let (version, entry_hash) = ring.version(partition).filter(|_| owns)?;
         let route = Route { partition, version, entry_hash };
-        let several = others.iter().all(|node| view.members.get(node).is_some_and(|m| m.several));
-        Some(Place { key: key.clone(), table_key: table_key(), route, others, several })
+        let (mut several, mut keyed_digests) = (true, true);
+        for member in others.iter().map(|node| view.members.get(node)) {
+            several &= member.is_some_and(|member| member.several);
+            keyed_digests &= member.is_some_and(|member| member.keyed_digests);
+        }
+        Some(Place {
+            key: key.clone(),
+            table_key: table_key(),
+            route,
+            others,
+            several,
+            keyed_digests,
+        })
     }
 
     /// How many replicas of a key a level wants; none where there are not so many.

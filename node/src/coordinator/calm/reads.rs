@@ -9,7 +9,7 @@ use futures_util::future::join;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use kvasir_core::id::NodeId;
 use kvasir_core::quorum::Level;
-use kvasir_core::version::{Record, SiblingSet};
+use kvasir_core::version::SiblingSet;
 use kvasir_storage::{ReadError, Ticket};
 use smallvec::SmallVec;
 use tokio::time::{Instant, timeout_at};
@@ -18,7 +18,7 @@ use super::{Calm, Others, Place};
 use crate::coordinator::hedge::PATIENCE;
 use crate::coordinator::seats::LOOK;
 use crate::peer::{Refusal, Reply, Request, Route};
-use crate::replica::Pass;
+use crate::replica::{Hashing, Pass};
 
 /// A key of which the copies are compared.
 struct Comparing {
@@ -134,6 +134,10 @@ impl Calm<'_> {
             let mut wanted = levels.iter().map(|level| Self::wanted(place, *level));
             wanted.try_fold(0, |most, wanted| Some(wanted?.max(most)))?.checked_sub(1)
         };
+        let hash = match keys.iter().all(|place| place.keyed_digests) {
+            true => Hashing::Keyed(&self.formed.tree_key),
+            false => Hashing::Sha256,
+        };
         let mut comparing = Vec::with_capacity(reading.len());
         let (class, mut asked) = (self.this.learned.classes(), BTreeSet::new());
         for (number, read) in reading {
@@ -147,10 +151,10 @@ impl Calm<'_> {
                 continue;
             }
             let compared = set.as_ref().is_some_and(|set| !set.is_empty());
-            let own = held.filter(|_| compared).and_then(|held| Record::digest(&held).ok()?);
+            let own = held.filter(|_| compared).and_then(|held| hash.of(&held).ok()?);
             comparing.push(Comparing {
                 number,
-                own: own.map(|digest| digest.0),
+                own,
                 missing,
                 set,
                 told: false,
@@ -159,7 +163,7 @@ impl Calm<'_> {
             });
         }
         drop(pass);
-        self.compare(keys, &mut comparing, tell).await;
+        self.compare(keys, hash, &mut comparing, tell).await;
         comparing.iter_mut().for_each(|one| one.tell(tell));
     }
 
@@ -168,13 +172,14 @@ impl Calm<'_> {
     async fn compare(
         &self,
         keys: &[&Place],
+        hash: Hashing<'_>,
         comparing: &mut [Comparing],
         tell: &RefCell<impl FnMut(usize, Option<SiblingSet>)>,
     ) {
         let ask = |(node, which): (NodeId, Which)| {
             let places: Vec<&Place> = which.iter().map(|(_, number)| keys[*number]).collect();
             let (this, view, deadline) = (self.this.clone(), self.view.clone(), self.deadline);
-            let (route, request) = self.about(&places);
+            let (route, request) = self.about(&places, hash);
             async move {
                 let said = this.ask(&view, node, (route, &request), deadline).await;
                 (node, digests(said), which)
@@ -230,16 +235,15 @@ impl Calm<'_> {
     }
 
     /// What another owner is asked about keys.
-    fn about(&self, keys: &[&Place]) -> (Option<Route>, Request) {
-        match keys {
-            [one] => {
+    fn about(&self, keys: &[&Place], hash: Hashing<'_>) -> (Option<Route>, Request) {
+        let many = || self.many(keys.iter().map(|place| (place.key.clone(), ())).collect());
+        match (hash, keys) {
+            (Hashing::Keyed(_), _) => (None, Request::ReadKeyedDigests(many())),
+            (Hashing::Sha256, [one]) => {
                 let (bucket, key) = (self.bucket.clone(), one.key.clone());
                 (Some(one.route), Request::ReadDigest { bucket, key })
             }
-            _ => {
-                let keys = keys.iter().map(|place| (place.key.clone(), ())).collect();
-                (None, Request::ReadDigests(self.many(keys)))
-            }
+            (Hashing::Sha256, _) => (None, Request::ReadDigests(many())),
         }
     }
 }
