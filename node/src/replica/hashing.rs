@@ -8,8 +8,7 @@ use kvasir_core::version::{CodecError, Digest, Record};
 pub enum Hashing<'a> {
     /// What every version knows.
     Sha256,
-    /// That of the hash trees. SHA-256 is most of the work of reading a large value, and a tenth for a small one where the
-    /// processor has no instructions for it.
+    /// That of the hash trees. Where the processor has no instructions for SHA-256, that took a tenth of a get of 200 B.
     Keyed(&'a TreeKey),
 }
 
@@ -19,7 +18,7 @@ impl Hashing<'_> {
     /// # Errors
     /// The bytes do not begin as a record does.
     pub fn of(self, record: &[u8]) -> Result<Option<[u8; 16]>, CodecError> {
-        Record::digest_by(record, |set| match self {
+        Record::digest(record, |set| match self {
             Self::Sha256 => Digest::of(set).0,
             Self::Keyed(key) => key.digest(&[], set).0,
         })

@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 
-use super::codec::{CodecError, Digest, Reader, put_actor};
+use super::codec::{CodecError, Reader, put_actor};
 use super::dot::Actor;
 use super::set::SiblingSet;
 
@@ -84,15 +84,7 @@ impl Record {
     ///
     /// # Errors
     /// The bytes do not begin as a record does. Whether the set can be read is not looked at.
-    pub fn digest(record: &[u8]) -> Result<Option<Digest>, CodecError> {
-        Self::digest_by(record, Digest::of)
-    }
-
-    /// As [`Self::digest`], by another hash of the set's canonical bytes.
-    ///
-    /// # Errors
-    /// As [`Self::digest`].
-    pub fn digest_by<T>(
+    pub fn digest<T>(
         record: &[u8],
         hash: impl FnOnce(&[u8]) -> T,
     ) -> Result<Option<T>, CodecError> {

@@ -60,7 +60,7 @@ proptest! {
         prop_assert_eq!(&Record::decode(&bytes).unwrap(), &record);
         prop_assert_eq!(&Record::decode_shared(&bytes.into()).unwrap(), &record);
         let digest = (!record.set.is_empty()).then(|| record.set.digest());
-        prop_assert_eq!(Record::digest(&record.encode()), Ok(digest));
+        prop_assert_eq!(Record::digest(&record.encode(), crate::version::Digest::of), Ok(digest));
         let bytes = record.set.encode();
         prop_assert_eq!(&SiblingSet::decode(&bytes).unwrap(), &record.set);
         prop_assert_eq!(&SiblingSet::decode_shared(&bytes.into()).unwrap(), &record.set);
