@@ -44,6 +44,12 @@ pub(crate) struct TableFile {
     table: Arc<Table>,
     /// Range drops up to this number have been carried out in it.
     swept: u64,
+    /// Behind `table`, so that the file is closed by the time it is removed.
+    name: Name,
+}
+
+/// Removes the file of an obsolete table when it is dropped.
+struct Name {
     obsolete: AtomicBool,
     path: PathBuf,
     disk: Arc<dyn Disk>,
@@ -108,9 +114,8 @@ impl Tables {
             return Err(damaged(detail).into());
         }
         let table = Arc::new(Table::open(TableId(id), &path, file, &self.context)?);
-        let (disk, maintenance) = (self.disk.clone(), self.maintenance.clone());
-        let obsolete = AtomicBool::new(false);
-        Ok(Arc::new(TableFile { table, swept, obsolete, path, disk, maintenance }))
+        let name = Name::new(path, &self.disk, &self.maintenance);
+        Ok(Arc::new(TableFile { table, swept, name }))
     }
 
     /// Opens tables just written, in which range drops up to `swept` were carried out.
@@ -145,10 +150,7 @@ impl TableFile {
         Arc::new(TableFile {
             table: Arc::new(self.table.with_gaps()),
             swept: self.swept,
-            obsolete: AtomicBool::new(false),
-            path: self.path.clone(),
-            disk: self.disk.clone(),
-            maintenance: self.maintenance.clone(),
+            name: Name::new(self.name.path.clone(), &self.name.disk, &self.name.maintenance),
         })
     }
 
@@ -166,12 +168,19 @@ impl TableFile {
     }
 }
 
-impl Drop for TableFile {
+impl Name {
+    fn new(path: PathBuf, disk: &Arc<dyn Disk>, maintenance: &Arc<dyn Maintenance>) -> Self {
+        let (disk, maintenance) = (disk.clone(), maintenance.clone());
+        Self { obsolete: AtomicBool::new(false), path, disk, maintenance }
+    }
+}
+
+impl Drop for Name {
     fn drop(&mut self) {
         if self.obsolete.load(Ordering::Acquire) {
             let (disk, path) = (self.disk.clone(), std::mem::take(&mut self.path));
             // An orphan if this fails or never runs; the next start removes it.
-            let job = Box::new(move || _ = disk.remove(&path));
+            let job = Box::new(move || _ = disk.remove_gradually(&path));
             self.maintenance.submit(Lane::Compact, job);
         }
     }
@@ -374,7 +383,7 @@ impl Levels {
     pub(crate) fn retire_all_but(&self, next: &Levels) {
         let kept: BTreeSet<u64> = next.all().map(|file| file.id()).collect();
         for file in self.all().filter(|file| !kept.contains(&file.id())) {
-            file.obsolete.store(true, Ordering::Release);
+            file.name.obsolete.store(true, Ordering::Release);
         }
     }
 

@@ -3,7 +3,7 @@
 //! Order: write a temporary file, sync it, rename it over the old one, sync the
 //! directory. The content is framed and checksummed, so that rot is found at load.
 
-use crate::disk::Disk;
+use crate::disk::{Disk, PIECE_BYTES};
 use crate::error::{IoFailure, OpenError};
 use crate::sealed::{self, Kind};
 use std::io;
@@ -59,18 +59,27 @@ pub(crate) fn replace_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result
     disk.sync_dir(dir).map_err(|error| unknown("sync the directory", error))
 }
 
-/// Creates a file with these bytes and syncs it. The name is not yet durable. A failed sync is
+/// Creates a file with these bytes and syncs it, piece by piece. The name is not yet durable. A failed sync is
 /// never called "full": what it means for the bytes is unknown.
 pub(crate) fn write_new(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<(), IoFailure> {
     let mut file = disk.create(path).map_err(|error| IoFailure::new(path, "create", &error))?;
-    file.append(bytes).map_err(|error| IoFailure::new(path, "append", &error))?;
-    file.sync().map_err(|error| IoFailure {
-        kind: io::ErrorKind::Other,
-        ..IoFailure::new(path, "sync", &error)
-    })
+    let mut rest = bytes;
+    loop {
+        let (piece, behind) = rest.split_at(rest.len().min(PIECE_BYTES as usize));
+        file.append(piece).map_err(|error| IoFailure::new(path, "append", &error))?;
+        file.sync().map_err(|error| IoFailure {
+            kind: io::ErrorKind::Other,
+            ..IoFailure::new(path, "sync", &error)
+        })?;
+        if behind.is_empty() {
+            return Ok(());
+        }
+        rest = behind;
+    }
 }
 
-fn temporary(path: &Path) -> PathBuf {
+/// A name beside this one that no start reads.
+pub(crate) fn temporary(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_os_string();
     name.push(TEMPORARY_SUFFIX);
     name.into()

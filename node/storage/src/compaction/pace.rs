@@ -1,12 +1,11 @@
 //! How long flushes and compactions wait between two pieces of work: a pure function.
 //!
 //! Background work takes processor and disk from whoever waits for an answer. So after each piece of
-//! [`PIECE_BYTES`] it looks whether somebody waits, and if so holds back for a moment. It never holds back
-//! once it is itself what others will soon wait for: then finishing is the kindest it can do. So a piece
-//! is delayed by at most [`PAUSE_MS`], and background work by a bounded factor.
+//! [`crate::disk::PIECE_BYTES`] it looks whether somebody waits, and if so holds back for a moment; and it syncs each piece,
+//! so that the device never has more of it to do. It does neither once it is itself what others will soon wait for:
+//! then finishing is the kindest it can do. So a piece is delayed by at most [`PAUSE_MS`] and a sync, and background work by
+//! a bounded factor.
 
-/// Bytes written between two looks.
-pub const PIECE_BYTES: u64 = 1 << 20;
 /// The longest wait after a piece, in milliseconds: about what writing one takes.
 pub const PAUSE_MS: u64 = 4;
 
@@ -29,13 +28,19 @@ pub struct Scene {
     pub frozen_max: usize,
 }
 
+impl Scene {
+    /// Whether updates wait for background work, or soon will.
+    pub fn is_urgent(&self) -> bool {
+        self.stalled > 0
+            || self.level0 * 2 > self.level0_stop
+            || (self.frozen_max > 1 && self.frozen >= self.frozen_max)
+    }
+}
+
 /// Milliseconds to wait before the next piece.
 pub fn pause_ms(scene: &Scene) -> u64 {
-    let in_demand = scene.stalled > 0
-        || scene.level0 * 2 > scene.level0_stop
-        || (scene.frozen_max > 1 && scene.frozen >= scene.frozen_max);
     let disturbs = scene.waiting_reads > 0 || scene.log_busy;
-    match (in_demand, disturbs) {
+    match (scene.is_urgent(), disturbs) {
         (false, true) if scene.waiting_reads > 1 => PAUSE_MS,
         (false, true) => PAUSE_MS / 2,
         _ => 0,

@@ -6,8 +6,8 @@
 //! Whoever calls installs the outputs and deletes the inputs.
 
 use super::choose::{Below, Choice};
-use super::pace::PIECE_BYTES;
-use crate::disk::Disk;
+use super::pace::Scene;
+use crate::disk::{Disk, PIECE_BYTES};
 use crate::error::{IoFailure, ReadError};
 use crate::levels::{Levels, Tables};
 use crate::manifest;
@@ -29,8 +29,8 @@ pub(crate) struct Output<'a> {
     pub(crate) level: usize,
     /// About how large a table may become.
     pub(crate) table_bytes: u64,
-    /// Called after each piece of work (see `pace`); may hold the thread for a moment.
-    pub(crate) breathe: &'a dyn Fn(),
+    /// Called after each piece of work (see `pace`); may hold the thread for a moment, and says what it saw.
+    pub(crate) breathe: &'a dyn Fn() -> Scene,
 }
 
 /// Why a merge ended early. The inputs are as they were.
@@ -64,7 +64,9 @@ impl Output<'_> {
                 writer.add(&key, version.sequence, version.value.as_deref())?;
                 if writer.estimated_bytes() >= piece {
                     piece = writer.estimated_bytes() + PIECE_BYTES;
-                    (self.breathe)();
+                    if !(self.breathe)().is_urgent() {
+                        writer.sync()?;
+                    }
                 }
             }
             metas.push(writer.finish()?);

@@ -199,6 +199,12 @@ impl Disk for MemoryDisk {
         inner.tree.remove(path)
     }
 
+    fn remove_gradually(&self, path: &Path) -> io::Result<()> {
+        let mut inner = self.inner();
+        inner.faults.check(Op::Remove, path)?;
+        inner.tree.remove_gradually(path)
+    }
+
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut inner = self.inner();
         inner.faults.check(Op::Rename, to)?;

@@ -17,6 +17,10 @@ use std::sync::Arc;
 pub use memory::MemoryDisk;
 pub use real::RealDisk;
 
+/// Background work asks the device for so many bytes at once. A sync of the log waits behind whatever the device was
+/// asked for before it, and behind a whole table that takes a tenth of a second.
+pub const PIECE_BYTES: u64 = 1 << 20;
+
 /// A file system as the engine needs it. Every call may block; none is made by a request's thread
 /// except [`RandomRead::try_read_cached`].
 pub trait Disk: Send + Sync + 'static {
@@ -36,6 +40,12 @@ pub trait Disk: Send + Sync + 'static {
 
     /// Removes a file's name. Readers that are open keep reading.
     fn remove(&self, path: &Path) -> io::Result<()>;
+
+    /// As [`Disk::remove`]; where the file has no other name and no reader, its room is given back piece by piece. So the
+    /// file may be shorter for whoever opens it at that moment, and if a crash undoes the removal.
+    fn remove_gradually(&self, path: &Path) -> io::Result<()> {
+        self.remove(path)
+    }
 
     /// Renames atomically within one directory, replacing what `to` named.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;

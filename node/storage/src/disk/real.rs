@@ -1,12 +1,12 @@
 //! The operating system's files. Linux: `fdatasync` for appended data, `fsync` for directories,
-//! `flock` for the data directory, `preadv2(RWF_NOWAIT)` for reads that must not wait.
+//! `flock` for the data directory and to tell that a file has readers, `preadv2(RWF_NOWAIT)` for reads that must not wait.
 
-use super::{AppendFile, DirLock, Disk, RandomRead, Space};
+use super::{AppendFile, DirLock, Disk, PIECE_BYTES, RandomRead, Space};
 use rustix::fs::FallocateFlags;
 use rustix::io::ReadWriteFlags;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, IoSliceMut};
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -28,6 +28,17 @@ struct RealReader {
     length: u64,
 }
 
+/// Cuts a file down to one piece, unless it has a name or a reader.
+fn shrink(file: &File) -> io::Result<()> {
+    let metadata = file.metadata()?;
+    if metadata.nlink() > 0 {
+        return Ok(());
+    }
+    file.try_lock()?;
+    let pieces = metadata.len().div_ceil(PIECE_BYTES);
+    (1..pieces).rev().try_for_each(|left| file.set_len(left * PIECE_BYTES))
+}
+
 struct RealAppender {
     file: File,
     /// Where the next append goes.
@@ -45,6 +56,8 @@ impl DirLock for RealLock {}
 impl Disk for RealDisk {
     fn open_read(&self, path: &Path) -> io::Result<Arc<dyn RandomRead>> {
         let file = File::open(path)?;
+        // It keeps `shrink` away. Where the file system has no locks, nothing shrinks.
+        let _ = file.try_lock_shared();
         let length = file.metadata()?.len();
         Ok(Arc::new(RealReader { file, length }))
     }
@@ -79,6 +92,16 @@ impl Disk for RealDisk {
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         fs::remove_file(path)
+    }
+
+    fn remove_gradually(&self, path: &Path) -> io::Result<()> {
+        let file = OpenOptions::new().write(true).open(path).ok();
+        // A file system that says 0 here does not count names, and cannot tell whether a checkpoint has the file too.
+        let file = file.filter(|file| file.metadata().is_ok_and(|about| about.nlink() == 1));
+        fs::remove_file(path)?;
+        // Whatever is left goes at once, when the last one closes the file.
+        let _ = file.as_ref().map(shrink);
+        Ok(())
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -250,6 +273,42 @@ mod tests {
         RealDisk.create_dir(&outer).unwrap();
         RealDisk.create(&file).unwrap();
         assert_eq!((rights(&outer), rights(&file)), (0o770, 0o660));
+    }
+
+    /// A directory with a file of several pieces, and its content.
+    fn large_file() -> (tempfile::TempDir, std::path::PathBuf, Vec<u8>) {
+        let home = tempfile::tempdir().unwrap();
+        let (path, content) = (home.path().join("f"), vec![7; 3 * PIECE_BYTES as usize + 5]);
+        fs::write(&path, &content).unwrap();
+        (home, path, content)
+    }
+
+    #[test]
+    fn a_file_that_is_removed_gradually_shrinks_once_its_readers_are_gone() {
+        let (_home, path, _) = large_file();
+        drop(RealDisk.open_read(&path).unwrap());
+        let witness = File::open(&path).unwrap();
+        RealDisk.remove_gradually(&path).unwrap();
+        assert_eq!((path.exists(), witness.metadata().unwrap().len()), (false, PIECE_BYTES));
+        assert_eq!(RealDisk.remove_gradually(&path).unwrap_err().kind(), io::ErrorKind::NotFound);
+    }
+
+    #[test]
+    fn a_file_that_is_removed_gradually_stays_whole_for_its_reader() {
+        let (_home, path, content) = large_file();
+        let (reader, mut read) = (RealDisk.open_read(&path).unwrap(), vec![0; content.len()]);
+        RealDisk.remove_gradually(&path).unwrap();
+        reader.read_at(0, &mut read).unwrap();
+        assert!(!path.exists() && read == content);
+    }
+
+    #[test]
+    fn a_file_that_is_removed_gradually_stays_whole_under_its_other_name() {
+        let (home, path, content) = large_file();
+        let other = home.path().join("checkpoint");
+        RealDisk.link(&path, &other).unwrap();
+        RealDisk.remove_gradually(&path).unwrap();
+        assert!(!path.exists() && fs::read(&other).unwrap() == content);
     }
 
     #[test]

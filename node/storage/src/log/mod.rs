@@ -25,6 +25,7 @@ use crate::error::{IoFailure, WriteError};
 use crate::guard::lock;
 use crate::health::Health;
 use crate::key::TableKey;
+use crate::meta;
 use crate::stats::Count;
 use crate::ticket::Ticket;
 use bytes::Bytes;
@@ -277,11 +278,32 @@ impl Log {
     /// Deletes segments whose every record is at or below `floor`, which is durable in tables.
     /// A file that cannot be deleted is left for the next start.
     pub(crate) fn release(&self, floor: u64) {
+        self.release_by(floor, |path| self.disk.remove(path));
+    }
+
+    /// As [`Log::release`], for a thread that has time: syncs of the log do not wait behind it.
+    pub(crate) fn release_gradually(&self, floor: u64) {
+        self.release_by(floor, |path| {
+            // A start would take a segment that has shrunk for a damaged one. Under this name it only removes it.
+            let leftover = meta::temporary(path);
+            if self.health.failed().is_some() || self.disk.rename(path, &leftover).is_err() {
+                return self.disk.remove(path);
+            }
+            self.disk.sync_dir(&self.dir).inspect_err(|error| {
+                // The next sync might say nothing of it, and a new segment would be without a name.
+                let failure = unknown_state(&self.dir, "sync the directory", error);
+                self.health.fail(format!("the commit log failed: {failure}"));
+            })?;
+            self.disk.remove_gradually(&leftover)
+        });
+    }
+
+    fn release_by(&self, floor: u64, remove: impl Fn(&Path) -> io::Result<()>) {
         let floor = self.floor.fetch_max(floor, Ordering::AcqRel).max(floor);
         let gone: Vec<ClosedSegment> =
             lock(&self.closed).extract_if(.., |segment| segment.last <= floor).collect();
         for segment in gone {
-            if self.disk.remove(&segment_path(&self.dir, segment.id)).is_ok() {
+            if remove(&segment_path(&self.dir, segment.id)).is_ok() {
                 self.figures.bytes_on_disk.sub(segment.bytes);
             }
         }

@@ -72,7 +72,7 @@ pub(crate) fn replay(
     Ok(all)
 }
 
-/// Removes what a crash left of replacing a segment.
+/// Removes what a crash left of replacing or removing a segment.
 fn remove_leftovers(disk: &dyn Disk, dir: &Path) -> Result<(), IoFailure> {
     let names = disk.list(dir).map_err(|error| IoFailure::new(dir, "list", &error))?;
     for name in names.iter().filter(|name| name.ends_with(meta::TEMPORARY_SUFFIX)) {

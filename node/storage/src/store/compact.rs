@@ -44,7 +44,7 @@ impl Engine {
     }
 
     /// Where tables of a level are written: level 0 gets one for each memtable.
-    pub(super) fn output<'a>(&'a self, level: usize, breathe: &'a dyn Fn()) -> Output<'a> {
+    pub(super) fn output<'a>(&'a self, level: usize, breathe: &'a dyn Fn() -> Scene) -> Output<'a> {
         Output {
             disk: &*self.disk,
             dir: &self.tables_dir,
@@ -57,10 +57,10 @@ impl Engine {
     }
 
     /// Lets foreground work go first for a moment, if any waits and nothing speaks against it.
-    pub(super) fn breathe(self: &Arc<Self>, lane: Lane) {
+    pub(super) fn breathe(self: &Arc<Self>, lane: Lane) -> Scene {
         self.piece_done();
         let state = self.state.load();
-        let pause = pause_ms(&Scene {
+        let scene = Scene {
             waiting_reads: self.figures.waiting_reads.get(),
             log_busy: self.log.is_busy(),
             stalled: lock(&self.stalled).len() as u64,
@@ -68,11 +68,13 @@ impl Engine {
             level0_stop: self.options.level0_stop,
             frozen: state.frozen.len(),
             frozen_max: self.options.immutable_memtables_max,
-        });
+        };
+        let pause = pause_ms(&scene);
         if pause > 0 {
             self.figures.background_pauses.add(1);
             self.maintenance.hold_back(lane, Duration::from_millis(pause));
         }
+        scene
     }
 
     /// Merges once, if there is anything to merge. Error: the inputs are still in use.

@@ -180,14 +180,14 @@ impl Engine {
             self.discard(&written, &failure);
             return Err(failure);
         }
-        drop(owned);
         let mut room = std::mem::take(&mut *lock(&frozen.checkpoint));
         room.clear();
         lock(&self.flushing).room = room;
         self.figures.flushes.add(1);
         self.health.accepts_again();
         self.log.stored_elsewhere(frozen.last);
-        self.log.release(frozen.last);
+        self.log.release_gradually(frozen.last);
+        drop(owned);
         let waiters = lock(&self.flushing).reached(frozen.last);
         for waiter in waiters {
             waiter(self, Ok(()));
@@ -239,7 +239,7 @@ impl Engine {
         })?;
         if let Some(old) = old {
             // An orphan if this fails; the next start removes it.
-            let _ = self.disk.remove(&manifest::sidecar_path(&self.tables_dir, old));
+            let _ = self.disk.remove_gradually(&manifest::sidecar_path(&self.tables_dir, old));
         }
         Ok(())
     }

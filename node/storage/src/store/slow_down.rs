@@ -6,7 +6,7 @@
 //! A delay is thus never a time that somebody has to measure; in simulation it takes the virtual time
 //! that background work takes. Where no background work is under way there is nothing to wait for.
 
-use crate::compaction::pace::PIECE_BYTES;
+use crate::disk::PIECE_BYTES;
 
 /// Let in at the beginning, for each byte of background work.
 const MOST: u64 = 4;

@@ -171,6 +171,12 @@ impl TableWriter {
         &self.last
     }
 
+    /// Brings the blocks that are complete to the disk, so that less is left for the end. After an error the table is lost.
+    pub fn sync(&mut self) -> Result<(), TableError> {
+        self.spill()?;
+        self.file.sync().map_err(|error| IoFailure::new(&self.path, "sync", &error).into())
+    }
+
     /// Writes the rest, syncs the file and says what it holds. Error `Unsorted` if there is no entry.
     pub fn finish(mut self) -> Result<TableMeta, TableError> {
         if self.entries == 0 {
@@ -218,8 +224,7 @@ impl TableWriter {
         };
         let handle = self.append_block(&mut properties.encode(), Kind::Properties)?;
         self.append(&footer::trailer(self.id, handle, self.offset))?;
-        self.spill()?;
-        self.file.sync().map_err(|error| IoFailure::new(&self.path, "sync", &error))?;
+        self.sync()?;
         properties.meta.bytes = self.offset;
         Ok(properties.meta)
     }

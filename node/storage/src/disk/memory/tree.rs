@@ -177,6 +177,16 @@ impl Tree {
         Ok(())
     }
 
+    /// The worst that the seam allows: the file is short on the medium before its name is gone there.
+    pub(super) fn remove_gradually(&mut self, path: &Path) -> io::Result<()> {
+        let id = self.id(path)?;
+        let names = self.names.values().filter(|named| **named == id).count();
+        if names == 1 && self.file(id).handles == 0 {
+            self.cut(id, self.file(id).bytes.len() as u64 / 2, true);
+        }
+        self.remove(path)
+    }
+
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         if parent(from) != parent(to) {
             return Err(io::ErrorKind::CrossesDevices.into());

@@ -5,7 +5,6 @@ use crate::disk::RealDisk;
 use crate::disk::memory::Crash;
 use crate::maintenance::Threads;
 use crate::observer::NoObserver;
-use crate::table::Compression;
 
 #[test]
 fn what_was_written_is_read_from_memory_tables_and_after_reopen() {
@@ -445,59 +444,6 @@ fn a_short_scan_that_need_not_wait_is_ready_at_once() {
     assert!(warm.is_ready());
     assert_eq!(warm.wait().unwrap(), wanted);
     assert!(!rig.store.scan(&snapshot, &from, None, 1_000, 9_000).is_ready(), "too long for here");
-}
-
-/// A store that writes tables only when told to and finds nothing of them in memory.
-fn large_and_cold() -> Rig {
-    Rig::new(StoreOptions {
-        memtable_bytes: 16 << 20,
-        log_buffer_bytes: 16 << 20,
-        table_bytes: 16 << 20,
-        compression: Compression::None,
-        cache_bytes: 0,
-        resident_bytes: 0,
-        ..tiny()
-    })
-}
-
-#[test]
-fn a_flush_holds_back_while_a_lookup_waits_and_not_otherwise() {
-    let rig = large_and_cold();
-    let fill = || (10..14).for_each(|number| rig.put(number, &vec![1; 600_000]).unwrap());
-    rig.put(1, b"far").unwrap();
-    fill();
-    rig.flush();
-    assert_eq!(rig.store.stats().background_pauses, 0);
-    fill();
-    let waiting = rig.store.get(&key(1));
-    let flushed = rig.store.flush();
-    while rig.work.run_one(Lane::Flush) {}
-    assert!(flushed.is_ready() && !waiting.is_ready());
-    let pauses = rig.store.stats().background_pauses;
-    assert!((1..=3).contains(&pauses), "{pauses}");
-    assert_eq!(rig.settle(waiting).unwrap().unwrap(), "far");
-}
-
-#[test]
-fn a_merge_holds_back_while_a_lookup_waits_and_not_otherwise() {
-    for waits in [false, true] {
-        let rig = large_and_cold();
-        for value in 0..2 {
-            (1..5).for_each(|number| rig.put(number, &vec![value; 600_000]).unwrap());
-            let flushed = rig.store.flush();
-            while rig.work.run_one(Lane::Flush) {}
-            assert!(flushed.is_ready());
-        }
-        let waiting = waits.then(|| rig.store.get(&key(1)));
-        while rig.work.run_one(Lane::Compact) {}
-        let stats = rig.store.stats();
-        assert!(stats.compactions > 0 && stats.compaction_bytes_written > 2 << 20);
-        assert_eq!(stats.background_pauses > 0, waits, "{}", stats.background_pauses);
-        if let Some(waiting) = waiting {
-            assert!(!waiting.is_ready());
-            assert_eq!(rig.settle(waiting).unwrap().unwrap(), vec![1; 600_000]);
-        }
-    }
 }
 
 #[test]

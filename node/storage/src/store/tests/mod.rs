@@ -6,6 +6,7 @@ mod checkpoint;
 mod crash;
 mod fault_sweep;
 mod faults;
+mod giving_way;
 mod model;
 mod quarantine;
 mod random_crash;
