@@ -2,7 +2,9 @@
 //!
 //! Why not a plain LRU: one scan over cold data would push out everything hot. `quick_cache` evicts by
 //! S3-FIFO-like rules (Yang et al. 2023): a newcomer must be asked for again before it may displace what
-//! is hot. Besides, scans and compactions go past the cache altogether.
+//! is hot. Besides, scans and compactions go past the cache altogether. And once the cache is full, a data block
+//! that the page cache holds is wanted only when it is missed a second time within a short while: a doorkeeper,
+//! as in TinyLFU (Einziger et al. 2017).
 //!
 //! Keys are (table id, offset); table ids are never used twice, so an entry can never be stale and
 //! blocks of removed tables just age out. Invariant: the sum of the weights (content plus a fixed charge
@@ -15,7 +17,7 @@ use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 use std::hash::{BuildHasher, Hasher};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 
 /// Charged for each entry besides its content: key, handle and the cache's own bookkeeping, in bytes.
 const ENTRY_BYTES: u64 = 128;
@@ -23,6 +25,8 @@ const ENTRY_BYTES: u64 = 128;
 const SHARD_MIN_BYTES: u64 = 8 << 20;
 /// More shards than this bring nothing on the machines we run on.
 const SHARDS_MAX: u64 = 32;
+/// The doorkeeper remembers one miss for so many blocks that fit: about as many as the cache itself keeps on trial.
+const BLOCKS_PER_MISS: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Place {
@@ -91,6 +95,10 @@ pub struct CacheStats {
 pub struct BlockCache {
     cache: Option<Cache<Place, Bytes, ByBytes, FixedState>>,
     capacity: u64,
+    /// Whether it was ever full.
+    full: AtomicBool,
+    /// A part of the hash of each block that was missed lately; a later miss may take its place.
+    missed: Box<[AtomicU16]>,
     counts: Striped<Counts>,
 }
 
@@ -116,7 +124,13 @@ impl BlockCache {
         let cache = options.ok().filter(|_| capacity_bytes > 0).map(|options| {
             Cache::with_options(options, ByBytes, FixedState, DefaultLifecycle::default())
         });
-        Arc::new(BlockCache { cache, capacity: capacity_bytes, counts: Striped::default() })
+        Arc::new(BlockCache {
+            cache,
+            capacity: capacity_bytes,
+            full: AtomicBool::new(false),
+            missed: (0..items / BLOCKS_PER_MISS).map(|_| AtomicU16::new(0)).collect(),
+            counts: Striped::default(),
+        })
     }
 
     /// Numbers so far.
@@ -138,6 +152,23 @@ impl BlockCache {
         let counter = if found.is_some() { &counts.hits } else { &counts.misses };
         counter.fetch_add(1, Ordering::Relaxed);
         found
+    }
+
+    /// Whether a block that was just missed, and is cheap to read again, is worth keeping.
+    pub(crate) fn wants(&self, table: u64, offset: u64) -> bool {
+        let Some(cache) = &self.cache else { return false };
+        if !self.full.load(Ordering::Relaxed) {
+            // Shards fill unevenly, and none of them to the last byte.
+            if cache.weight() < self.capacity - self.capacity / 16 {
+                return true;
+            }
+            self.full.store(true, Ordering::Relaxed);
+        }
+        let hash = FixedState.hash_one(Place { table, offset });
+        let (slot, tag) = (&self.missed[(hash >> 16) as usize % self.missed.len()], hash as u16);
+        let again = slot.load(Ordering::Relaxed) == tag;
+        slot.store(tag, Ordering::Relaxed);
+        again
     }
 
     /// Offers a verified content, which must own its memory: a slice would hold more than is charged.

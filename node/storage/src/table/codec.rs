@@ -82,8 +82,13 @@ pub(crate) fn length_of(stored: &[u8]) -> Option<usize> {
 /// The content of a compressed form. `None`: it is none.
 pub(crate) fn decompress(stored: &[u8]) -> Option<Vec<u8>> {
     let mut content = vec![0; length_of(stored)?];
-    let written = decompress_into(&stored[LENGTH_BYTES..], &mut content).ok()?;
-    (written == content.len()).then_some(content)
+    decompress_to(stored, &mut content).then_some(content)
+}
+
+/// Fills `content` from a compressed form. `false`: it is none, or one of another length.
+pub(crate) fn decompress_to(stored: &[u8], content: &mut [u8]) -> bool {
+    length_of(stored) == Some(content.len())
+        && decompress_into(&stored[LENGTH_BYTES..], content).is_ok_and(|n| n == content.len())
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use std::sync::PoisonError;
 
 /// Blocks larger than this are left to the reader pool: checking them takes too long for a worker.
-const CACHED_READ_MAX_BYTES: u32 = 256 << 10;
+pub(super) const CACHED_READ_MAX_BYTES: u32 = 256 << 10;
 
 /// What the filter says of a hash.
 pub(super) enum Filtered {
@@ -86,12 +86,27 @@ impl Table {
         kind: Kind,
         mode: ReadMode,
     ) -> Result<Option<Block>, TableError> {
-        let parse = |content| Block::parse(content).map_err(|BadBlock| self.malformed(handle));
-        if let Some(content) = self.context.cache.get(self.id().0, handle.offset) {
-            return parse(content).map(Some);
+        match self.cached(handle)? {
+            Some(block) => Ok(Some(block)),
+            None => self.read_and_keep(handle, kind, mode),
         }
+    }
+
+    /// A block that the cache holds.
+    pub(super) fn cached(&self, handle: Handle) -> Result<Option<Block>, TableError> {
+        let content = self.context.cache.get(self.id().0, handle.offset);
+        content.map(Block::parse).transpose().map_err(|BadBlock| self.malformed(handle))
+    }
+
+    /// As [`Table::block`], for one that the cache does not hold.
+    pub(super) fn read_and_keep(
+        &self,
+        handle: Handle,
+        kind: Kind,
+        mode: ReadMode,
+    ) -> Result<Option<Block>, TableError> {
         let Some(content) = self.fetch(handle, kind, mode)? else { return Ok(None) };
-        let block = parse(content.clone())?;
+        let block = Block::parse(content.clone()).map_err(|BadBlock| self.malformed(handle))?;
         self.context.cache.keep(self.id().0, handle.offset, content);
         Ok(Some(block))
     }
@@ -130,10 +145,13 @@ impl Table {
         handle: Handle,
         kind: Kind,
     ) -> Result<Bytes, TableError> {
-        unseal(stored, kind, self.id(), handle.offset).map_err(|why: Unsealed| {
-            self.context.counters.count_damage();
-            self.damage(handle.offset, format!("{}: {}", kind.name(), why.reason())).into()
-        })
+        unseal(stored, kind, self.id(), handle.offset)
+            .map_err(|why| self.refused(handle, kind, why))
+    }
+
+    pub(super) fn refused(&self, at: Handle, kind: Kind, why: Unsealed) -> TableError {
+        self.context.counters.count_damage();
+        self.damage(at.offset, format!("{}: {}", kind.name(), why.reason())).into()
     }
 
     /// Refuses places outside the file before memory is allocated for them.

@@ -129,6 +129,12 @@ pub(crate) fn content_bytes(stored: &[u8]) -> usize {
     body
 }
 
+/// The content of a stored block whose seal was verified.
+pub(crate) enum Content<'a> {
+    Plain(&'a [u8]),
+    Packed(&'a [u8]),
+}
+
 /// Verifies a stored block and gives its content back.
 pub(crate) fn unseal(
     stored: &Bytes,
@@ -136,6 +142,21 @@ pub(crate) fn unseal(
     table: TableId,
     offset: u64,
 ) -> Result<Bytes, Unsealed> {
+    match verify(stored, kind, table, offset)? {
+        Content::Plain(content) => Ok(stored.slice(..content.len())),
+        Content::Packed(packed) => {
+            codec::decompress(packed).map(Bytes::from).ok_or(Unsealed::Packed)
+        }
+    }
+}
+
+/// Verifies a stored block and says in which form its content is.
+pub(crate) fn verify(
+    stored: &[u8],
+    kind: Kind,
+    table: TableId,
+    offset: u64,
+) -> Result<Content<'_>, Unsealed> {
     let body = stored.len().checked_sub(SEAL_BYTES).ok_or(Unsealed::Short)?;
     let (covered, sum) = stored.split_at(body + 2);
     if placed_crc(&[covered], table, offset).to_le_bytes() != *sum {
@@ -145,9 +166,9 @@ pub(crate) fn unseal(
         return Err(Unsealed::Kind);
     }
     match covered[body + 1] {
-        plain if plain == Codec::Plain as u8 => Ok(stored.slice(..body)),
+        plain if plain == Codec::Plain as u8 => Ok(Content::Plain(&stored[..body])),
         packed if packed == Codec::Lz4 as u8 && kind == Kind::Data => {
-            codec::decompress(&stored[..body]).map(Bytes::from).ok_or(Unsealed::Packed)
+            Ok(Content::Packed(&stored[..body]))
         }
         other => Err(Unsealed::Codec(other)),
     }

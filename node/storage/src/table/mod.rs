@@ -18,6 +18,7 @@ mod filter;
 mod footer;
 mod frame;
 mod gaps;
+mod glance;
 mod index;
 mod level;
 mod lookup;

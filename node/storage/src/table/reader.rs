@@ -11,6 +11,7 @@ use super::fetch::Filtered;
 use super::filter::ResidentFilter;
 use super::footer::Properties;
 use super::frame::{Handle, Kind};
+use super::glance::{Within, is_small};
 use super::index::{ResidentIndex, Spot};
 use super::lookup::{Absence, Lookup, Probe, ReadMode, TableContext};
 use super::{TableError, TableId, TableMeta};
@@ -135,16 +136,39 @@ impl Table {
             Located::NeedsDisk => return Ok(Lookup::NeedsDisk),
             Located::Block { at, exact } => (at, exact),
         };
-        let Some(data) = self.block(data_at, Kind::Data, mode)? else {
-            return Ok(Lookup::NeedsDisk);
-        };
-        match self.bound(&data, data_at, probe.key, limit)? {
-            Some(hit) if hit.exact => {
-                Ok(Lookup::Found { seq: hit.seq, value: data.into_value(&hit) })
-            }
-            None if exact => self.search_on(probe.key, limit, mode),
-            _ => Ok(Lookup::Absent(Absence::Block)),
+        match self.within(data_at, probe.key, limit, mode)? {
+            None => Ok(Lookup::NeedsDisk),
+            Some(Within::Found { seq, value }) => Ok(Lookup::Found { seq, value }),
+            Some(Within::Behind) if exact => self.search_on(probe.key, limit, mode),
+            Some(_) => Ok(Lookup::Absent(Absence::Block)),
         }
+    }
+
+    /// Searches a data block. `None` when only the device has it and the mode forbids waiting.
+    fn within(
+        &self,
+        at: Handle,
+        key: &[u8],
+        limit: u64,
+        mode: ReadMode,
+    ) -> Result<Option<Within>, TableError> {
+        let mut data = self.cached(at)?;
+        if data.is_none() {
+            // What had to wait for the device is dear enough to be kept in any case.
+            if mode == ReadMode::CachedOnly
+                && is_small(at)
+                && !self.context.cache.wants(self.id().0, at.offset)
+            {
+                return self.glance(at, key, limit);
+            }
+            data = self.read_and_keep(at, Kind::Data, mode)?;
+        }
+        let Some(data) = data else { return Ok(None) };
+        Ok(Some(match self.bound(&data, at, key, limit)? {
+            Some(hit) if hit.exact => Within::Found { seq: hit.seq, value: data.into_value(&hit) },
+            Some(_) => Within::Absent,
+            None => Within::Behind,
+        }))
     }
 
     /// Whether a key lies in the table's range. Its head decides unless it is that of an end.

@@ -23,7 +23,7 @@ pub(crate) use walk::BlockCursor;
 use super::varint;
 use bytes::Bytes;
 use std::cmp::Ordering;
-use std::ops::Range;
+use std::ops::{Deref, Range};
 
 /// Bytes behind the lists: base of the hints, shift, width of a place, number of entries.
 const TAIL_BYTES: usize = 14;
@@ -90,8 +90,8 @@ pub(crate) struct Hit {
 
 /// A verified block, cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Block {
-    content: Bytes,
+pub(crate) struct Block<C = Bytes> {
+    content: C,
     /// Where the entries end and the hints begin.
     hints: usize,
     places: usize,
@@ -101,9 +101,21 @@ pub(crate) struct Block {
 }
 
 impl Block {
+    /// The value of a hit in this block, sharing the block's memory.
+    #[inline]
+    pub(crate) fn into_value(mut self, hit: &Hit) -> Option<Bytes> {
+        let Range { start, end } = hit.value.clone()?;
+        // Narrowed in place: one share of the memory less to count than slicing would cost.
+        self.content.truncate(end);
+        bytes::Buf::advance(&mut self.content, start);
+        Some(self.content)
+    }
+}
+
+impl<C: Deref<Target = [u8]>> Block<C> {
     /// Takes a verified content and checks that its lists lie inside it.
     #[inline]
-    pub(crate) fn parse(content: Bytes) -> Result<Block, BadBlock> {
+    pub(crate) fn parse(content: C) -> Result<Self, BadBlock> {
         let tail = content.len().checked_sub(TAIL_BYTES).ok_or(BadBlock)?;
         let (base, rest) = content[tail..].split_first_chunk().ok_or(BadBlock)?;
         let (form, count) = rest.split_first_chunk::<2>().ok_or(BadBlock)?;
@@ -204,16 +216,6 @@ impl Block {
         };
         let exact = self.content[raw.key.clone()] == *key;
         Ok(Some(Hit { exact, seq: raw.seq, value: raw.value }))
-    }
-
-    /// The value of a hit in this block, sharing the block's memory.
-    #[inline]
-    pub(crate) fn into_value(mut self, hit: &Hit) -> Option<Bytes> {
-        let Range { start, end } = hit.value.clone()?;
-        // Narrowed in place: one share of the memory less to count than slicing would cost.
-        self.content.truncate(end);
-        bytes::Buf::advance(&mut self.content, start);
-        Some(self.content)
     }
 
     /// The value of a hit in this block.

@@ -28,7 +28,7 @@ fn build(entries: &Oracle) -> Block {
     let expected = builder.len();
     let content = builder.finish();
     assert_eq!(content.len(), expected);
-    Block::parse(content.into()).unwrap()
+    Block::parse(Bytes::from(content)).unwrap()
 }
 
 proptest! {
@@ -93,7 +93,7 @@ fn many_entries_and_a_long_block_are_found_alike() {
             builder.add(&key(i * 2), i, (i % 3 > 0).then_some(&value));
         }
         let wide = count > 65;
-        let block = Block::parse(builder.finish().into()).unwrap();
+        let block = Block::parse(Bytes::from(builder.finish())).unwrap();
         assert_eq!((block.wide, block.is_sound()), (wide, true));
         for i in 0..count * 2 {
             let hit = block.lower_bound(&key(i), u64::MAX).unwrap();
@@ -113,13 +113,13 @@ fn a_wrong_hint_or_place_is_not_sound() {
     for at in lists..content.len() {
         let mut wrong = content.clone();
         wrong[at] ^= 1;
-        let block = Block::parse(wrong.into());
+        let block = Block::parse(Bytes::from(wrong));
         assert!(!block.is_ok_and(|block| block.is_sound()), "byte {at}");
     }
 }
 
 fn walk(content: Vec<u8>) {
-    let Ok(block) = Block::parse(content.into()) else { return };
+    let Ok(block) = Block::parse(Bytes::from(content)) else { return };
     let _ = block.is_sound();
     let _ = block.lower_bound(&[1, 1], 3);
     let _ = BlockCursor::seek(block.clone(), &[1, 1], 3);

@@ -1,5 +1,7 @@
 //! Whole tables: written, read, damaged.
 
+mod glancing;
+
 use super::*;
 use crate::disk::memory::{Fault, Op};
 use crate::disk::{Disk, MemoryDisk, RandomRead};

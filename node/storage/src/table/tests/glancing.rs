@@ -1,0 +1,68 @@
+//! Lookups in blocks that the cache does not want.
+
+use super::*;
+
+fn warm() -> MemoryDisk {
+    let disk = empty();
+    disk.set_warm_page_cache(true);
+    disk
+}
+
+proptest! {
+    #[test]
+    fn they_answer_like_a_sorted_map(
+        entries in oracle(),
+        block_bytes in prop_oneof![32usize..400, Just(40_000)],
+        packed: bool,
+        probes in prop::collection::vec((prop::collection::vec(0u8..4, 0..9), 0u64..13), 30),
+    ) {
+        let disk = warm();
+        let compression = if packed { Compression::Lz4 } else { Compression::None };
+        write(&disk, &entries, TableOptions { block_bytes, compression, ..small() });
+        let table = open(&disk, &TableContext::new(0, 1 << 20)).unwrap();
+        let stored = entries.keys().map(|(key, seq)| (key.clone(), seq.0));
+        for (key, seq) in stored.chain(probes) {
+            let lookup = table.find(&Probe::new(&key), seq, ReadMode::CachedOnly).unwrap();
+            prop_assert_eq!(found(lookup), newest(&entries, &key, seq));
+        }
+    }
+}
+
+#[test]
+fn damage_in_any_byte_of_such_a_block_is_refused() {
+    for compression in [Compression::None, Compression::Lz4] {
+        let (disk, path) = (warm(), Path::new(PATH));
+        write(&disk, &plain(12, 90), TableOptions { block_bytes: 400, compression, ..small() });
+        let table = open(&disk, &TableContext::new(0, 1 << 20)).unwrap();
+        let block = table.place_of(&hashed(5), ReadMode::Blocking).unwrap().unwrap();
+        for at in block.offset..block.end().unwrap() {
+            assert!(disk.flip_bit(path, at, (at % 8) as u8));
+            let answer = table.get(&hashed(5), ReadMode::CachedOnly);
+            assert!(matches!(answer, Err(TableError::Damaged(_))), "byte {at}: {answer:?}");
+            disk.flip_bit(path, at, (at % 8) as u8);
+        }
+    }
+}
+
+#[test]
+fn a_full_cache_takes_few_blocks_of_scattered_lookups_and_those_that_are_asked_for_again() {
+    let (disk, keys) = (warm(), 40_000);
+    write(&disk, &plain(keys, 200), TableOptions::default());
+    let context = TableContext::new(1 << 20, 1 << 20);
+    let table = open(&disk, &context).unwrap();
+    let get =
+        |key| assert!(found(table.get(&hashed(key), ReadMode::CachedOnly).unwrap()).is_some());
+    (0..1_000).for_each(get);
+    let full = context.cache.stats();
+    assert!(full.bytes > 900_000, "an empty one takes everything: {full:?}");
+    (1_000..11_000).for_each(get);
+    let later = context.cache.stats();
+    assert!(10 * (later.inserts - full.inserts) < later.misses - full.misses, "{full:?} {later:?}");
+
+    for key in 20_000..20_020 {
+        [key, key].into_iter().for_each(get);
+        let reads = context.counters.stats().blocks_read;
+        get(key);
+        assert_eq!(context.counters.stats().blocks_read, reads);
+    }
+}
