@@ -173,6 +173,9 @@ workers:
   # A thread at which everything waited longer than this for its turn takes on no further requests of clients until
   # it caught up: they are told 503 `overloaded`.
   late_max: 300ms
+  # While there is little to do, busy HTTP connections are served by as few threads as have room for them, which takes
+  # less processor time.
+  pack: true
 
 log:
   # auto (text on a terminal, JSON elsewhere), json or text.

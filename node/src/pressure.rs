@@ -155,8 +155,8 @@ impl Pressure {
         })
     }
 
-    /// Feels how late the worker is for as long as the worker lives.
-    pub async fn run(&self) {
+    /// Feels how late the worker is for as long as the worker lives, and tells it after each look at the timer.
+    pub async fn run(&self, tell: impl Fn(Duration)) {
         loop {
             while self.admission.borrow().is_idle() {
                 // With nothing to do the worker is in time, whatever it refuses.
@@ -165,7 +165,9 @@ impl Pressure {
             }
             let due = Instant::now() + PULSE;
             sleep_until(due).await;
-            self.feel(due.elapsed());
+            let late = due.elapsed();
+            self.feel(late);
+            tell(late);
         }
     }
 
@@ -310,7 +312,7 @@ mod tests {
             .run_until(async {
                 let (pressure, stats) = worker();
                 let feeling = pressure.clone();
-                tokio::task::spawn_local(async move { feeling.run().await });
+                tokio::task::spawn_local(async move { feeling.run(|_| ()).await });
                 let first = pressure.enter(Work::Client, ONE).unwrap();
                 sleep(Duration::from_millis(120)).await;
                 assert!(!pressure.is_behind() && stats.late_us() < 10_000);
@@ -334,7 +336,7 @@ mod tests {
             .run_until(async {
                 let (pressure, _) = worker();
                 let feeling = pressure.clone();
-                tokio::task::spawn_local(async move { feeling.run().await });
+                tokio::task::spawn_local(async move { feeling.run(|_| ()).await });
                 let first = pressure.enter(Work::Client, ONE).unwrap();
                 sleep(Duration::from_millis(60)).await;
                 busy(Duration::from_millis(400), 8).await;

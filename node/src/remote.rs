@@ -10,12 +10,12 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use kvasir_core::access::User;
 
 /// The other end of an accepted connection, and what it has proven about itself.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub struct Remote {
     /// `host:port`, for logs and for counting what was refused.
     pub address: String,
     /// Who it turned out to be by what it showed last, so that the next request need not prove it again.
-    pub known: RefCell<Option<Rc<Known>>>,
+    pub known: RefCell<Option<Arc<Known>>>,
     shown: OnceCell<Shown>,
     made_under: OnceCell<(Arc<AtomicU64>, u64)>,
 }

@@ -5,6 +5,7 @@
 //! Monotonic time and sleeping are tokio's, which a simulation pauses. Nothing below `serve` opens a
 //! socket, reads a clock, draws a random number or starts a thread by itself.
 
+use std::any::Any;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -21,8 +22,8 @@ use crate::remote::Remote;
 use crate::tls::{Port, Tls};
 
 /// A connected byte stream.
-pub trait Stream: AsyncRead + AsyncWrite + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}
+pub trait Stream: AsyncRead + AsyncWrite + Unpin + Any {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Any> Stream for T {}
 
 /// A stream of any kind.
 pub type BoxedStream = Box<dyn Stream>;

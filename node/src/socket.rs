@@ -4,6 +4,7 @@
 //! which costs more than copying some hundred bytes together for `send`.
 
 use std::io::{self, IoSlice};
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -16,6 +17,18 @@ const SHORT_BYTES: usize = 2048;
 
 /// See the head of this file.
 pub struct Socket(pub TcpStream);
+
+impl Socket {
+    /// Has the runtime of this thread watch it. Where descriptors have run out, the one before goes on doing so,
+    /// which costs a second wake-up for each event.
+    pub fn attach(&mut self) {
+        let twin = self.0.as_fd().try_clone_to_owned();
+        match twin.and_then(|twin| TcpStream::from_std(twin.into())) {
+            Ok(twin) => self.0 = twin,
+            Err(error) => tracing::debug!(%error, "a connection stays watched by another thread"),
+        }
+    }
+}
 
 impl AsyncRead for Socket {
     fn poll_read(

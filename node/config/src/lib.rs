@@ -496,11 +496,14 @@ pub struct WorkersConfig {
     /// A worker at which everything has waited longer than this for its turn, for a tenth of a second, takes
     /// on no further requests of clients until it caught up.
     pub late_max: Duration,
+    /// While there is little to do, busy HTTP connections are served by as few workers as have room for them, which
+    /// takes less processor time.
+    pub pack: bool,
 }
 
 impl Default for WorkersConfig {
     fn default() -> Self {
-        Self { count: 0, late_max: Duration::from_millis(300) }
+        Self { count: 0, late_max: Duration::from_millis(300), pack: true }
     }
 }
 

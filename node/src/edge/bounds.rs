@@ -9,8 +9,9 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::config::Config;
 use crate::edge::http::limits::HttpLimits;
+use crate::edge::http::open::LEAVING_MAX;
 use crate::edge::http::screen::HEAD_MAX_BYTES;
-use crate::edge::http::server::{LEAVING_MAX, REFUSALS_MAX};
+use crate::edge::http::server::REFUSALS_MAX;
 use crate::edge::redis;
 use crate::peer::{Class, ListenerLimits, PoolLimits};
 use crate::pressure::{Share, Shares, Work};

@@ -54,8 +54,7 @@ pub fn fit(config: Config, workers: usize, limit: Option<u64>) -> (Config, usize
     let default = Config::default();
     let mut fitted = config.clone();
     let most = (usable / 2 / WORKER_BYTES).max(1);
-    let workers =
-        if config.workers == default.workers { workers.min(most as usize) } else { workers };
+    let workers = if config.workers.count == 0 { workers.min(most as usize) } else { workers };
     let engine = |config: &Config| {
         let (storage, kept) = (&config.storage, &config.handoff);
         let kept = kept.options("".into(), storage).memory_bytes(READERS);

@@ -13,6 +13,7 @@ mod memory;
 mod names;
 pub mod net;
 pub mod node;
+mod packing;
 mod tls;
 
 use std::process::ExitCode;
@@ -32,9 +33,10 @@ use tokio::task::{JoinHandle, LocalSet};
 use crate::cluster::IdentityError;
 use crate::config::Config;
 use crate::edge::bounds::{self, READERS};
+use crate::edge::http::lending::Lending;
 use crate::faults::Faults;
 use crate::planted::Planted;
-use crate::seam::World;
+use crate::seam::{BoxedStream, World};
 use crate::shared::Shared;
 use crate::tls::Tls;
 use names::Names;
@@ -153,8 +155,9 @@ fn start(config: Config, faults: Faults) -> Result<ExitCode, StartError> {
         let (close_admin, closing) = watch::channel(false);
         let admin = admin::bind(&shared, &control, &own, closing)?;
         let mut running = Vec::new();
+        let mut lendings = packing::lendings(&config, workers).into_iter();
         for number in 0..workers {
-            running.push(spawn_worker(number, shared.clone(), world.clone())?);
+            running.push(spawn_worker(number, lendings.next(), shared.clone(), world.clone())?);
         }
         tokio::task::spawn_local(crate::cluster::run(control.clone(), inbox));
         tokio::task::spawn_local(admin);
@@ -205,6 +208,7 @@ fn open_aside(
 /// Starts a worker and waits until its ports are open, so that a taken port is an error of the start.
 fn spawn_worker(
     number: usize,
+    lending: Option<Lending<BoxedStream>>,
     shared: Arc<Shared>,
     world: impl Fn(u64) -> World + Send + 'static,
 ) -> Result<thread::JoinHandle<()>, StartError> {
@@ -221,7 +225,7 @@ fn spawn_worker(
             match Worker::bind(&shared, world(1 + number as u64)) {
                 Ok(worker) => {
                     let _ = ready.send(Ok(()));
-                    worker.run().await;
+                    worker.with(lending).run().await;
                 }
                 Err(error) => {
                     let _ = ready.send(Err(error));

@@ -1,9 +1,9 @@
 //! The real network and the real clock.
 //!
 //! Every worker thread listens on the same address with `SO_REUSEPORT`, so the kernel spreads
-//! connections over them and a request is served by the thread that accepted it. Streams carry many
-//! small frames that are already coalesced (`TCP_NODELAY`), and a peer that vanished without a word
-//! is noticed by keep-alive probes.
+//! connections over them and a request is served by the thread that accepted it, unless that one lends
+//! it. Streams carry many small frames that are already coalesced (`TCP_NODELAY`), and a peer that
+//! vanished without a word is noticed by keep-alive probes.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};

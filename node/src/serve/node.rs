@@ -19,7 +19,7 @@ use rand::{Rng, SeedableRng};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use super::access_file;
+use super::{access_file, packing};
 use crate::answers::Handler;
 use crate::cluster::Inbox;
 use crate::cluster::finding::{Finding, SetAside};
@@ -34,6 +34,7 @@ use crate::edge::access::failures::Port as Of;
 use crate::edge::admin::node::report;
 use crate::edge::bounds::{self, TooFewFiles};
 use crate::edge::http::api::Api;
+use crate::edge::http::lending::Lending;
 use crate::edge::http::server::Server;
 use crate::edge::redis::{self, gather::Gather, info::About, run::Port};
 use crate::edge::settings::Settings;
@@ -41,7 +42,7 @@ use crate::peer::{Hello, Me, PeerListener, Peers};
 use crate::planted::Bug;
 use crate::pressure::Pressure;
 use crate::replica::{Holder, Moving, Replica, StandIns, Trees, View, Views};
-use crate::seam::World;
+use crate::seam::{BoxedStream, World};
 use crate::shared::Shared;
 use crate::small_files::SmallFiles;
 use crate::tls::{self, TlsError};
@@ -340,6 +341,7 @@ pub struct Worker {
     http: Box<dyn crate::seam::Listener>,
     redis: Option<Box<dyn crate::seam::Listener>>,
     peer: Box<dyn crate::seam::Listener>,
+    lending: Option<Lending<BoxedStream>>,
     shared: Arc<Shared>,
     world: World,
 }
@@ -360,12 +362,17 @@ impl Worker {
         let peer = listen(&shared.config.peer.listen, tls::Port::Peers)?;
         let redis = shared.config.redis.listen.as_deref();
         let redis = redis.map(|address| listen(address, tls::Port::Redis)).transpose()?;
-        Ok(Self { http, redis, peer, shared: shared.clone(), world })
+        Ok(Self { http, redis, peer, lending: None, shared: shared.clone(), world })
+    }
+
+    /// Has it lend connections to other workers, and take theirs. It must then run on a thread of its own.
+    pub(super) fn with(self, lending: Option<Lending<BoxedStream>>) -> Self {
+        Self { lending, ..self }
     }
 
     /// Serves until the node drains, then finishes what is in flight. Must run inside a `LocalSet`.
     pub async fn run(self) {
-        let Self { http, redis, peer, shared, world } = self;
+        let Self { http, redis, peer, lending, shared, world } = self;
         let coordinate = Rc::new(Coordinate {
             replica: shared.replica.clone(),
             standins: shared.standins.clone(),
@@ -412,11 +419,14 @@ impl Worker {
             let server = redis::server::Server::new(port, bounds::redis(&config));
             tokio::task::spawn_local(server.run(Accepting(listener), shared.drain.clone(), grace))
         });
-        let feeling = tokio::task::spawn_local(async move { pressure.run().await });
+        let lender = lending.as_ref().map(|lending| lending.lender.clone());
+        let tell =
+            move |late| lender.iter().for_each(|to| to.report(packing::processor_time(), late));
+        let feeling = tokio::task::spawn_local(async move { pressure.run(tell).await });
         let server = Rc::new(Server::new(Rc::new(api), limits, stats, wall_ms));
         // As a task it is polled when a client connects; this future is, whenever any task of the worker has work.
-        let serving =
-            tokio::task::spawn_local(server.run(Accepting(http), shared.drain.clone(), grace));
+        let serving = server.run_with(Accepting(http), lending, shared.drain.clone(), grace);
+        let serving = tokio::task::spawn_local(serving);
         if let Err(ended) = serving.await
             && let Ok(panic) = ended.try_into_panic()
         {

@@ -26,6 +26,10 @@ impl Encrypted {
         Self { stream: stream.into(), drained: false }
     }
 
+    pub(super) fn socket(&mut self) -> &mut Socket {
+        self.stream.get_mut().0
+    }
+
     /// The certificates that the other end showed, its own first.
     pub(super) fn chain(&self) -> &[CertificateDer<'static>] {
         self.stream.get_ref().1.peer_certificates().unwrap_or_default()

@@ -29,8 +29,7 @@ pub struct Accepted {
     port: Port,
     remote: Rc<Remote>,
     state: State,
-    /// Whether it is among the plain ones that are counted.
-    counted: bool,
+    counted: Option<CountedAsPlain>,
     /// By which reading of the files it was judged last.
     judged: u64,
 }
@@ -67,11 +66,24 @@ impl Accepted {
     pub fn new(tls: Arc<Tls>, port: Port, stream: TcpStream, remote: Rc<Remote>) -> Self {
         remote.good_under(&tls.readings);
         let judged = tls.readings.load(Relaxed);
-        Self { tls, port, remote, state: State::Silent(Socket(stream)), counted: false, judged }
+        Self { tls, port, remote, state: State::Silent(Socket(stream)), counted: None, judged }
+    }
+
+    /// Takes it from this thread. Another one calls what is returned, with its copy of the other end.
+    pub fn detach(self) -> impl FnOnce(Rc<Remote>) -> Self + Send {
+        let Self { tls, port, mut state, counted, judged, .. } = self;
+        move |remote| {
+            match &mut state {
+                State::Plain(socket) => socket.attach(),
+                State::Encrypted(stream) => stream.socket().attach(),
+                _ => {}
+            }
+            Self { tls, port, remote, state, counted, judged }
+        }
     }
 
     fn count_as_plain(&mut self) {
-        self.counted = true;
+        self.counted = Some(CountedAsPlain(self.tls.clone(), self.port));
         self.tls.figures.plain(self.port, true);
     }
 
@@ -187,11 +199,12 @@ impl Accepted {
     }
 }
 
-impl Drop for Accepted {
+/// A place among the plain connections that are counted.
+struct CountedAsPlain(Arc<Tls>, Port);
+
+impl Drop for CountedAsPlain {
     fn drop(&mut self) {
-        if self.counted {
-            self.tls.figures.plain(self.port, false);
-        }
+        self.0.figures.plain(self.1, false);
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kvasir::edge::http::server::LEAVING_MAX;
+use kvasir::edge::http::open::LEAVING_MAX;
 use kvasir::peer::memory_net::Cut;
 use kvasir::pressure::Work as Kind;
 use kvasir_core::admin_api::ReplicaRead;

@@ -16,6 +16,7 @@ mod kill_one;
 mod lifecycle;
 mod memory;
 mod overload;
+mod packing;
 mod power_cut;
 mod redis;
 mod scale;

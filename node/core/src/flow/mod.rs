@@ -6,6 +6,8 @@
 //! ([`Admission`]), and a worker that is behind ([`Backlog`]) takes on nothing new of its clients and next
 //! to nothing of what can wait.
 //!
+//! Where there is little to do, fewer workers do it ([`Packing`]).
+//!
 //! Everything here is a function of what it is told.
 //!
 //! Shares are kept apart ([`Admission`]): no kind of work takes the room of another, and each gets on with at least
@@ -19,6 +21,8 @@
 
 pub mod admission;
 pub mod backlog;
+pub mod packing;
 
 pub use admission::{Admission, Full, Share, Shares, Work};
 pub use backlog::Backlog;
+pub use packing::{Packing, Report};

@@ -16,7 +16,6 @@ pub mod refusal;
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -122,7 +121,7 @@ impl Access {
     ///
     /// # Errors
     /// See [`Reason`].
-    pub fn who(&self, shown: Option<&[u8]>, remote: &Remote) -> Result<Rc<Known>, Refusal> {
+    pub fn who(&self, shown: Option<&[u8]>, remote: &Remote) -> Result<Arc<Known>, Refusal> {
         self.shared.proofs.who(shown, remote, &self.shared.failures)
     }
 
@@ -154,7 +153,7 @@ impl Access {
         shown: Option<&[u8]>,
         remote: &Remote,
         wish: Wish<'_>,
-    ) -> Result<Rc<Known>, Refusal> {
+    ) -> Result<Arc<Known>, Refusal> {
         let known = self.who(shown, remote);
         let known = known.inspect_err(|refusal| self.tell(refusal, (shown, remote), wish))?;
         let missing = known.user.lacks(wish.bucket, wish.rights);
@@ -184,7 +183,7 @@ impl Access {
         headers: &HeaderMap,
         remote: &Remote,
         bucket: &[u8],
-    ) -> Result<Rc<Known>, Refusal> {
+    ) -> Result<Arc<Known>, Refusal> {
         let wish = Wish::settings(bucket);
         if self.is_open() {
             self.guard(headers, remote, wish)
@@ -202,7 +201,7 @@ impl Access {
         headers: &HeaderMap,
         remote: &Remote,
         route: &'static str,
-    ) -> Result<Rc<Known>, Refusal> {
+    ) -> Result<Arc<Known>, Refusal> {
         let wish = Wish::of_route(route);
         if self.is_open() {
             return self.guard(headers, remote, wish);
@@ -256,15 +255,15 @@ impl Access {
         headers: &HeaderMap,
         remote: &Remote,
         wish: Wish<'_>,
-    ) -> Result<Rc<Known>, Refusal> {
+    ) -> Result<Arc<Known>, Refusal> {
         self.guarded(headers, remote)
             .inspect_err(|refusal| self.tell(refusal, (shown(headers), remote), wish))
     }
 
-    fn guarded(&self, headers: &HeaderMap, remote: &Remote) -> Result<Rc<Known>, Refusal> {
+    fn guarded(&self, headers: &HeaderMap, remote: &Remote) -> Result<Arc<Known>, Refusal> {
         if self.loopback.is_some() && self.shared.trusts_loopback {
             let user = Arc::new(User::almighty("anonymous"));
-            return Ok(Rc::new(Known { user, proof: Proof::Loopback, shown: None, rules: 0 }));
+            return Ok(Arc::new(Known { user, proof: Proof::Loopback, shown: None, rules: 0 }));
         }
         let mut given = headers.get_all(AUTHORIZATION).iter();
         let Some(header) = given.next() else {
@@ -277,7 +276,7 @@ impl Access {
         }
         let token = proof::bearer(header.as_bytes()).filter(|_| given.next().is_none());
         if let Some(known) = token.and_then(|token| self.shared.proofs.admin(token)) {
-            return Ok(Rc::new(known));
+            return Ok(Arc::new(known));
         }
         let detail = match self.shared.proofs.has_admin_token() {
             false => "this node has no token configured, so the route works on loopback only",

@@ -1,7 +1,6 @@
 //! What proves who somebody is: tokens and certificates of the access file, and the token of `admin.token_file`, which is a
 //! user with every right.
 
-use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -131,7 +130,7 @@ impl Proofs {
         shown: Option<&[u8]>,
         remote: &Remote,
         failures: &Failures,
-    ) -> Result<Rc<Known>, Refusal> {
+    ) -> Result<Arc<Known>, Refusal> {
         let rules = self.number.load(Ordering::Acquire);
         if let Some(known) = &*remote.known.borrow()
             && known.rules == rules
@@ -140,7 +139,7 @@ impl Proofs {
             return Ok(known.clone());
         }
         let (user, proof) = self.prove(shown, remote, failures)?;
-        let known = Rc::new(Known { user, proof, shown: shown.map(<[u8]>::to_vec), rules });
+        let known = Arc::new(Known { user, proof, shown: shown.map(<[u8]>::to_vec), rules });
         *remote.known.borrow_mut() = (proof != Proof::Unseen).then(|| known.clone());
         Ok(known)
     }

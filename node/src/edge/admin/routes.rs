@@ -105,7 +105,7 @@ impl<B: AdminBackend> Admin<B> {
         route: &Route,
         head: &Parts,
         remote: &Remote,
-    ) -> Result<(bool, Option<Rc<Known>>), Refusal> {
+    ) -> Result<(bool, Option<Arc<Known>>), Refusal> {
         const FOR_ALL: [&str; 4] =
             [routes::LIVEZ, routes::READYZ, routes::STARTUPZ, routes::METRICS];
         self.access.check_page(&head.method, &head.headers, &[], remote)?;

@@ -38,6 +38,8 @@ use crate::remote::Remote;
 /// Target of the request that stands for a fault. Sent by a client it is an unknown route.
 pub const FAULT_TARGET: &str = "/.fault";
 const FAULT_REQUEST: &[u8] = b"GET /.fault HTTP/1.1\r\nConnection: close\r\n\r\n";
+/// A request is light if it has no more bytes than this, together with its answer.
+const LIGHT_BYTES: usize = 16 << 10;
 
 /// What stream and service of one connection share.
 #[derive(Debug, Default)]
@@ -58,6 +60,12 @@ pub struct Shared {
     pub unread: Unread,
     /// Who is at the other end.
     pub remote: Rc<Remote>,
+    /// How many of the last requests were light, without a break.
+    pub light: Cell<u32>,
+    /// Requests whose answers the stream has taken whole.
+    flushed: Cell<u64>,
+    /// Whether it waits for a further request, of which nothing has come.
+    kept: Cell<bool>,
     /// Since when it waits for the end of a head, if it does.
     waits_since: Cell<Option<Instant>>,
     leaves: Cell<bool>,
@@ -82,6 +90,13 @@ impl Shared {
     /// Since when the connection has waited for a request, unless it was told to leave.
     pub fn waits_since(&self) -> Option<Instant> {
         self.waits_since.get().filter(|_| !self.leaves.get())
+    }
+
+    /// Since when nothing of the connection is held but its stream, so that another parser could go on with it.
+    pub fn rests_since(&self) -> Option<Instant> {
+        let begun = self.begun.get();
+        let answered = self.flushed.get() == begun && self.whole.get() == begun;
+        self.waits_since().filter(|_| answered && self.kept.get() && !self.ends.get())
     }
 
     /// Has the connection end, unless a request comes first.
@@ -141,6 +156,8 @@ pub struct Screened<S> {
     /// Since when the client has been behind with an answer, and what was written of it.
     behind_since: Option<Instant>,
     written: u64,
+    /// Bytes in both directions since all requests were answered last.
+    carried: usize,
     write_alarm: Alarm,
     head_timeout: Duration,
     idle_timeout: Duration,
@@ -165,6 +182,7 @@ impl<S> Screened<S> {
             stuck_since: None,
             behind_since: None,
             written: 0,
+            carried: 0,
             write_alarm: Alarm::default(),
             head_timeout: limits.head_timeout,
             idle_timeout: limits.idle_timeout,
@@ -175,9 +193,16 @@ impl<S> Screened<S> {
         }
     }
 
+    /// Goes on with a connection that has rested since then.
+    pub fn resume(stream: S, since: Instant, limits: &HttpLimits, shared: Rc<Shared>) -> Self {
+        [&shared.begun, &shared.whole, &shared.flushed].iter().for_each(|count| count.set(0));
+        Self { used: true, since: Some(since), ..Self::new(stream, limits, shared) }
+    }
+
     /// The stream itself, and whether the client may still be sending what nobody will read.
     pub fn into_inner(self) -> (S, bool) {
         self.shared.unread.clear();
+        self.shared.waits_since.set(None);
         let unread = self.shared.fault.get().is_some() || !self.screen.in_head();
         (self.stream, unread)
     }
@@ -185,6 +210,7 @@ impl<S> Screened<S> {
     /// Judges what was read into `buf` after `before` and leaves there what may pass.
     fn admit(&mut self, buf: &mut ReadBuf<'_>, before: usize) {
         let fresh = &buf.filled()[before..];
+        self.carried = self.carried.saturating_add(fresh.len());
         let (passed, fault) = if self.held.is_empty() {
             let (passed, fault) = self.screen.judge(fresh);
             self.held.extend_from_slice(&fresh[passed..]);
@@ -230,6 +256,7 @@ impl<S> Screened<S> {
         let since = *self.since.get_or_insert_with(Instant::now);
         self.shared.wait(Some(since), cx);
         let kept = resting && self.used;
+        self.shared.kept.set(kept);
         let leaves = self.shared.leaves.get();
         if !leaves {
             let patience = if kept { self.idle_timeout } else { self.head_timeout };
@@ -266,6 +293,16 @@ impl<S> Screened<S> {
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 
+    /// The stream has taken all that was written.
+    fn note_flushed(&mut self) {
+        let shared = &self.shared;
+        let begun = shared.begun.get();
+        if shared.in_flight.get() == 0 && shared.flushed.replace(begun) < begun {
+            let is_light = std::mem::take(&mut self.carried) <= LIGHT_BYTES;
+            shared.light.set(if is_light { shared.light.get().saturating_add(1) } else { 0 });
+        }
+    }
+
     /// [`Self::timed`], and counts what the client took.
     fn counted(
         &mut self,
@@ -274,6 +311,7 @@ impl<S> Screened<S> {
     ) -> Poll<io::Result<usize>> {
         if let Poll::Ready(Ok(count)) = &poll {
             self.written += *count as u64;
+            self.carried = self.carried.saturating_add(*count);
         }
         self.timed(poll, cx)
     }
@@ -352,6 +390,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Screened<S> {
         if poll.is_ready() {
             this.shared.unread.clear();
             (this.behind_since, this.written) = (None, 0);
+            this.note_flushed();
         }
         this.timed(poll, cx)
     }

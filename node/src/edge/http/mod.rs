@@ -1,7 +1,8 @@
 //! The client API over HTTP/1.1.
 //!
 //! Bytes come in through [`screen`], which lets only well-framed requests through; [`server`] runs
-//! the connections of a listener over any byte stream ([`connection`] is one of them); [`api`] is
+//! the connections of a listener over any byte stream ([`connection`] is one of them, and
+//! [`lending`] moves it between workers); [`api`] is
 //! the life of one request: the parsers ([`path`], [`query`], [`headers`], [`body`]) turn it into
 //! the plain structs of [`crate::coordinator::request`], and the writers ([`get`], [`mod@write`],
 //! [`list`], [`batch`]) turn outcomes into answers. Every error is a [`problem::Problem`].
@@ -20,8 +21,10 @@ pub mod connection;
 pub mod content;
 pub mod get;
 pub mod headers;
+pub mod lending;
 pub mod limits;
 pub mod list;
+pub mod open;
 pub mod origins;
 pub mod path;
 pub mod problem;

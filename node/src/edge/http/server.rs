@@ -1,16 +1,13 @@
 //! Connections of one listener: accepted up to a bound, served, drained.
 //!
-//! A connection is one task on the worker that accepted it. Draining stops accepting, lets every
-//! request in flight finish and cuts the rest off after a grace. A connection that rests is closed, but not
-//! one that was used a moment ago: its client may be sending the next request just now, and would never
-//! learn what became of it. So that one is answered too, with word that the connection ends.
+//! A connection is one task on the worker that accepted it, which may lend it to another ([`super::lending`]).
+//! Draining stops accepting, lets every request in flight finish and cuts the rest off after a grace. A connection that
+//! rests is closed, but not one that was used a moment ago: its client may be sending the next request just now, and
+//! would never learn what became of it. So that one is answered too, with word that the connection ends.
 //! HTTP/1.1 only: what is not spoken cannot be flooded.
-//!
-//! At the bound, whoever has asked for nothing for longest makes room for who comes; where nobody has for
-//! a second, the newcomer is refused. So connections that nobody uses keep nobody out.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::io;
@@ -18,6 +15,7 @@ use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use hyper::Request;
@@ -33,7 +31,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::connection::{FAULT_TARGET, Quiet, Screened, Shared};
 use super::content::Answer;
+use super::lending::{Guest, Lender, Lending, Resting};
 use super::limits::HttpLimits;
+use super::open::{Counted, Open, USED_WITHIN};
 use super::problem::{Code, Problem};
 use super::screen::Fault;
 use super::stats::{HttpStats, Operation, Raised};
@@ -50,14 +50,12 @@ const LINGER_BYTES: usize = 64 * 1024;
 const LINGER: Duration = Duration::from_secs(1);
 /// Connections beyond the bound that were told so and have not gone yet. One more, and the first is cut off.
 pub const REFUSALS_MAX: usize = 256;
-/// Connections beyond the bound while as many, told to make room, have not gone yet.
-pub const LEAVING_MAX: usize = 64;
 /// How long a server that stops takes in connections that the system had accepted for it, and how soon it sees that
 /// there are no more.
 const QUEUED: Duration = Duration::from_secs(1);
 const QUEUED_PAUSE: Duration = Duration::from_millis(10);
-/// A connection that asked for something within this time makes room for nobody, and is not closed unasked.
-const USED_WITHIN: Duration = Duration::from_secs(1);
+/// After so many light requests in a row a connection is worth lending.
+pub(super) const LIGHT_RUN: u32 = 64;
 
 /// Answers the requests of a listener.
 pub trait Handler: 'static {
@@ -108,10 +106,22 @@ impl<H: Handler> Server<H> {
     /// requests in flight. Must run inside a `LocalSet`.
     pub async fn run<A: Accept>(
         self: Rc<Self>,
+        listener: A,
+        drain: watch::Receiver<bool>,
+        grace: Duration,
+    ) {
+        self.run_with(listener, None, drain, grace).await;
+    }
+
+    /// As [`Self::run`], as one of several workers that lend each other connections.
+    pub async fn run_with<A: Accept>(
+        self: Rc<Self>,
         mut listener: A,
+        mut lending: Option<Lending<A::Stream>>,
         mut drain: watch::Receiver<bool>,
         grace: Duration,
     ) {
+        let lender = lending.as_ref().map(|lending| lending.lender.clone());
         let mut tasks = JoinSet::new();
         let (open, mut refusals) = (Rc::new(Open::default()), Refusals::default());
         let stop = drain.clone();
@@ -120,9 +130,12 @@ impl<H: Handler> Server<H> {
                 biased;
                 _ = drain.wait_for(|draining| *draining) => break,
                 Some(ended) = tasks.join_next() => log_panic(ended),
+                Some((guest, host)) = next_guest(&mut lending) => {
+                    tasks.spawn_local(self.clone().host(guest, host, stop.clone()));
+                }
                 accepted = listener.accept() => match accepted {
                     Ok(accepted) => {
-                        if let Some(refused) = self.admit(accepted, &open, &stop, &mut tasks) {
+                        if let Some(refused) = self.admit(accepted, &open, &lender, &stop, &mut tasks) {
                             refusals.add(refused, &mut tasks).await;
                         }
                     }
@@ -134,17 +147,21 @@ impl<H: Handler> Server<H> {
                 },
             }
         }
+        lending.iter_mut().for_each(|lending| lending.guests.close());
+        while let Some((guest, host)) = next_guest(&mut lending).await {
+            tasks.spawn_local(self.clone().host(guest, host, stop.clone()));
+        }
         // Who waits in the queue of the system connected before anybody could know: closing it would reset them.
         let until = Instant::now() + QUEUED;
         while Instant::now() < until
             && let Ok(Ok(accepted)) = timeout(QUEUED_PAUSE, listener.accept()).await
         {
-            let _ = self.admit(accepted, &open, &stop, &mut tasks);
+            let _ = self.admit(accepted, &open, &lender, &stop, &mut tasks);
         }
         drop(listener);
         let all = async { while tasks.join_next().await.map(log_panic).is_some() {} };
         if timeout(grace, all).await.is_err() {
-            let left = open.connections.borrow().len();
+            let left = open.count();
             tracing::warn!(left, "connections cut off at the end of the grace period");
         }
     }
@@ -154,6 +171,7 @@ impl<H: Handler> Server<H> {
         self: &Rc<Self>,
         (stream, remote): (S, Rc<Remote>),
         open: &Rc<Open>,
+        lender: &Option<Lender<S>>,
         drain: &watch::Receiver<bool>,
         tasks: &mut JoinSet<()>,
     ) -> Option<S>
@@ -164,8 +182,9 @@ impl<H: Handler> Server<H> {
         if open.has_room(self.limits.connections_max) {
             let shared = Rc::new(Shared::new(self.unread.clone(), remote));
             let (server, open, drain) = (self.clone(), Counted::new(open, shared), drain.clone());
+            let lender = lender.clone();
             tasks.spawn_local(async move {
-                server.serve_shared(stream, drain, open.shared.clone()).await;
+                server.serve_own(stream, lender, drain, &open.shared).await;
                 drop(open);
             });
             return None;
@@ -181,15 +200,75 @@ impl<H: Handler> Server<H> {
         S: AsyncRead + AsyncWrite + Unpin + 'static,
     {
         let shared = Rc::new(Shared::new(self.unread.clone(), Rc::default()));
-        self.serve_shared(stream, drain, shared).await;
+        self.serve_own(stream, None, drain, &shared).await;
     }
 
-    async fn serve_shared<S>(&self, stream: S, mut drain: watch::Receiver<bool>, shared: Rc<Shared>)
-    where
+    /// Serves a connection that this worker accepted, or has it served.
+    async fn serve_own<S>(
+        &self,
+        stream: S,
+        lender: Option<Lender<S>>,
+        mut drain: watch::Receiver<bool>,
+        shared: &Rc<Shared>,
+    ) where
         S: AsyncRead + AsyncWrite + Unpin + 'static,
     {
         let _open = Raised::by_one(&self.stats.connections);
-        let screened = Screened::new(stream, &self.limits, shared.clone());
+        let mut screened = Screened::new(stream, &self.limits, shared.clone());
+        let is_busy = || shared.light.get() >= LIGHT_RUN;
+        let seat = |_: &mut Context<'_>, _| lender.as_ref().filter(|_| is_busy())?.seat();
+        while let Some((resting, seat)) = self.converse(screened, &mut drain, shared, seat).await
+            && let Some(lender) = &lender
+            && let Some(Resting { stream, since }) =
+                lender.lend(resting, &shared.remote, seat).await
+        {
+            shared.light.set(0);
+            screened = Screened::resume(stream, since, &self.limits, shared.clone());
+        }
+    }
+
+    /// Serves the connection of another worker for as long as it is busy with light requests and this one is its host.
+    async fn host<S>(
+        self: Rc<Self>,
+        guest: Guest<S>,
+        host: Lender<S>,
+        mut drain: watch::Receiver<bool>,
+    ) where
+        S: AsyncRead + AsyncWrite + Unpin + 'static,
+    {
+        let _guest = Raised::by_one(&self.stats.guests);
+        let (Resting { stream, since }, remote, way_back) = guest.arrive();
+        let shared = Rc::new(Shared::new(self.unread.clone(), remote));
+        shared.light.set(LIGHT_RUN);
+        let screened = Screened::resume(stream, since, &self.limits, shared.clone());
+        let mut unused = pin!(sleep_until(since + USED_WITHIN));
+        let goes = |cx: &mut Context<'_>, since: Instant| {
+            // Set anew when it rings, not by each request.
+            while unused.as_mut().poll(cx).is_ready() {
+                if unused.deadline() >= since + USED_WITHIN {
+                    return Some(());
+                }
+                unused.as_mut().reset(since + USED_WITHIN);
+            }
+            (shared.light.get() < LIGHT_RUN || !host.hosts(&way_back)).then_some(())
+        };
+        if let Some((resting, ())) = self.converse(screened, &mut drain, &shared, goes).await {
+            host.give_back(resting, way_back);
+        }
+    }
+
+    /// Answers requests until the connection ends (`None`) or is to move. `moves` is asked between two requests,
+    /// with the time since which it rests.
+    async fn converse<S, T>(
+        &self,
+        screened: Screened<S>,
+        drain: &mut watch::Receiver<bool>,
+        shared: &Rc<Shared>,
+        mut moves: impl FnMut(&mut Context<'_>, Instant) -> Option<T>,
+    ) -> Option<(Resting<S>, T)>
+    where
+        S: AsyncRead + AsyncWrite + Unpin + 'static,
+    {
         let service = service_fn(|request| self.respond(request, shared.clone()));
         let mut connection = http1::Builder::new()
             .half_close(true)
@@ -205,28 +284,37 @@ impl<H: Handler> Server<H> {
             }
         });
         let mut closing = false;
-        loop {
+        let moving = loop {
+            let spoken = poll_fn(|cx| match connection.poll_without_shutdown(cx) {
+                Poll::Ready(ended) => Poll::Ready(ended.map(|()| None)),
+                Poll::Pending => {
+                    let rests = shared.rests_since();
+                    let moving = rests.and_then(|since| Some((since, moves(cx, since)?)));
+                    moving.map_or(Poll::Pending, |moving| Poll::Ready(Ok(Some(moving))))
+                }
+            });
             tokio::select! {
                 biased;
                 () = &mut last_call, if !closing => {
                     closing = true;
                     Pin::new(&mut connection).graceful_shutdown();
                 }
-                ended = poll_fn(|cx| connection.poll_without_shutdown(cx)) => {
-                    if let Err(error) = ended {
-                        self.note_end(&error);
-                    }
-                    break;
+                ended = spoken => {
+                    break ended.inspect_err(|error| self.note_end(error)).unwrap_or_default();
                 }
             }
+        };
+        let (stream, unread) = connection.into_parts().io.into_inner().into_inner();
+        if let Some((since, to)) = moving {
+            return Some((Resting { stream, since }, to));
         }
         match shared.quiet.get() {
             Some(Quiet::Idle) => self.stats.idle.fetch_add(1, Relaxed),
             Some(Quiet::MadeRoom) => self.stats.made_room.fetch_add(1, Relaxed),
             None => 0,
         };
-        let (stream, unread) = connection.into_parts().io.into_inner().into_inner();
         let _ = timeout(UNWANTED, finish(stream, if unread { UNWANTED_BYTES } else { 0 })).await;
+        None
     }
 
     fn respond(
@@ -333,65 +421,10 @@ impl Drop for InFlight {
     }
 }
 
-/// The connections that count towards the bound.
-#[derive(Default)]
-struct Open {
-    connections: RefCell<BTreeMap<u64, Rc<Shared>>>,
-    leaving: Cell<usize>,
-    next: Cell<u64>,
-    /// Until then nobody will have rested for long enough.
-    full_until: Cell<Option<Instant>>,
-}
-
-impl Open {
-    /// Whether one more may come; at the bound, whether another makes room for it.
-    fn has_room(&self, most: usize) -> bool {
-        let open = self.connections.borrow();
-        if open.len() < most + self.leaving.get() {
-            return true;
-        }
-        if self.leaving.get() >= LEAVING_MAX {
-            return false;
-        }
-        let now = Instant::now();
-        if self.full_until.get().is_some_and(|until| now < until) {
-            return false;
-        }
-        let waiting = open.values().filter_map(|one| Some((one.waits_since()?, one)));
-        let longest = waiting.min_by_key(|(since, _)| *since);
-        let Some((_, leaves)) = longest.filter(|(since, _)| now - *since >= USED_WITHIN) else {
-            let rested = longest.map_or(now, |(since, _)| since) + USED_WITHIN;
-            self.full_until.set(Some(rested));
-            return false;
-        };
-        self.leaving.set(self.leaving.get() + 1);
-        leaves.leave();
-        true
-    }
-}
-
-/// A connection that counts towards the bound.
-struct Counted {
-    open: Rc<Open>,
-    number: u64,
-    shared: Rc<Shared>,
-}
-
-impl Counted {
-    fn new(open: &Rc<Open>, shared: Rc<Shared>) -> Self {
-        let number = open.next.replace(open.next.get() + 1);
-        open.connections.borrow_mut().insert(number, shared.clone());
-        Self { open: open.clone(), number, shared }
-    }
-}
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        self.open.connections.borrow_mut().remove(&self.number);
-        if self.shared.is_leaving() {
-            self.open.leaving.set(self.open.leaving.get() - 1);
-        }
-    }
+/// The next connection that another worker lends this one. `None`: no more will come.
+async fn next_guest<S>(lending: &mut Option<Lending<S>>) -> Option<(Guest<S>, Lender<S>)> {
+    let Lending { lender, guests } = lending.as_mut()?;
+    Some((guests.recv().await?, lender.clone()))
 }
 
 fn log_panic(ended: Result<(), tokio::task::JoinError>) {

@@ -94,6 +94,8 @@ pub struct HttpStats {
     pub idle: AtomicU64,
     /// Connections that asked for nothing and made room for others.
     pub made_room: AtomicU64,
+    /// Connections that a worker serves now for the one that accepted them.
+    pub guests: AtomicU64,
     /// Bytes of request bodies held now.
     pub body_bytes: AtomicU64,
     /// Requests being answered now.
@@ -114,6 +116,7 @@ impl Default for HttpStats {
             malformed: AtomicU64::new(0),
             idle: AtomicU64::new(0),
             made_room: AtomicU64::new(0),
+            guests: AtomicU64::new(0),
             body_bytes: AtomicU64::new(0),
             in_flight: AtomicU64::new(0),
             conflicts_shown: AtomicU64::new(0),

@@ -60,6 +60,9 @@ impl Page {
         let help = "Client connections open now.";
         let open = [(http, read(&stats.connections)), (of_redis, read(&redis.connections))];
         self.gauges("connections", help, &open.map(|(api, count)| (api, count as f64)));
+        let help =
+            "Those of them that are packed on another worker than the one that accepted them.";
+        self.gauges("connections_packed", help, &[(http, read(&stats.guests) as f64)]);
         let help = "Requests being answered now.";
         self.gauges("inflight_requests", help, &[(http, read(&stats.in_flight) as f64)]);
         let help = "Bytes of request bodies held now.";

@@ -3,6 +3,7 @@
 mod access;
 mod answers;
 mod framing;
+mod lent;
 mod many;
 mod origins;
 mod pressed;

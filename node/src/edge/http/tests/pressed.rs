@@ -128,7 +128,7 @@ fn a_worker_that_is_behind_refuses_at_once() {
     run(async {
         let bench = Bench::new();
         let feeling = bench.pressure.clone();
-        tokio::task::spawn_local(async move { feeling.run().await });
+        tokio::task::spawn_local(async move { feeling.run(|_| ()).await });
         bench.memory.delay.set(Duration::from_secs(20));
         let mut busy = bench.open();
         busy.write_all(b"GET /v1/kv/b/k?timeout=60s HTTP/1.1\r\n\r\n").await.unwrap();
