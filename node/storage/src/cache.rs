@@ -25,7 +25,7 @@ const ENTRY_BYTES: u64 = 128;
 const SHARD_MIN_BYTES: u64 = 8 << 20;
 /// More shards than this bring nothing on the machines we run on.
 const SHARDS_MAX: u64 = 32;
-/// The doorkeeper remembers one miss for so many blocks that fit: about as many as the cache itself keeps on trial.
+/// The doorkeeper remembers one miss for so many blocks that fit: with more, scattered lookups would get past it.
 const BLOCKS_PER_MISS: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
