@@ -101,6 +101,11 @@ pub trait AppendFile: Send {
     /// an error it is undefined what stands behind the end: [`AppendFile::cut`] it back.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
 
+    /// As [`AppendFile::append`], for bytes that are synced next. Zeros may be put behind them, as by [`AppendFile::fill`].
+    fn append_before_sync(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.append(bytes)
+    }
+
     /// Makes everything appended so far durable (fdatasync). Never repeat it after an error.
     fn sync(&mut self) -> io::Result<()>;
 
@@ -108,7 +113,7 @@ pub trait AppendFile: Send {
     /// drops zeros and reserved space behind the end. Durable with the next sync.
     fn cut(&mut self, length: u64) -> io::Result<()>;
 
-    /// Writes `bytes` zeros behind the end, so that syncs after the appends that overwrite them store
+    /// Writes at least `bytes` zeros behind the end, so that syncs after the appends that overwrite them store
     /// data and nothing else. The file is longer then; the place of the next append stays. Durable with
     /// the next sync. After an error any part of it may have been done.
     fn fill(&mut self, bytes: u64) -> io::Result<()>;

@@ -1,8 +1,10 @@
 //! The operating system's files. Linux: `fdatasync` for appended data, `fsync` for directories,
 //! `flock` for the data directory and to tell that a file has readers, `preadv2(RWF_NOWAIT)` for reads that must not wait.
 
+mod append;
+
 use super::{AppendFile, DirLock, Disk, PIECE_BYTES, RandomRead, Space};
-use rustix::fs::FallocateFlags;
+use append::Appender;
 use rustix::io::ReadWriteFlags;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, IoSliceMut};
@@ -14,10 +16,6 @@ use std::sync::Arc;
 /// alone, whatever the umask says. What is there already stays as it is.
 const FILE: u32 = 0o600;
 const DIRECTORY: u32 = 0o700;
-
-/// What is filled in ahead, a page at a time. Linux caches a larger write as one unit, and charges the process with all
-/// of that unit for each record that is later synced in it.
-static ZEROS: [u8; 4 << 10] = [0; 4 << 10];
 
 /// Files of the machine. Has no state of its own.
 #[derive(Debug, Clone, Copy, Default)]
@@ -39,14 +37,6 @@ fn shrink(file: &File) -> io::Result<()> {
     (1..pieces).rev().try_for_each(|left| file.set_len(left * PIECE_BYTES))
 }
 
-struct RealAppender {
-    file: File,
-    /// Where the next append goes.
-    end: u64,
-    /// The file's length: beyond the end if zeros were filled in.
-    length: u64,
-}
-
 struct RealLock {
     _file: File,
 }
@@ -65,7 +55,7 @@ impl Disk for RealDisk {
     fn create(&self, path: &Path) -> io::Result<Box<dyn AppendFile>> {
         let mut options = OpenOptions::new();
         let file = options.write(true).create(true).truncate(true).mode(FILE).open(path)?;
-        Ok(Box::new(RealAppender { file, end: 0, length: 0 }))
+        Ok(Box::new(Appender::new(file)))
     }
 
     fn truncate(&self, path: &Path, length: u64) -> io::Result<()> {
@@ -170,41 +160,10 @@ impl RandomRead for RealReader {
     }
 }
 
-impl AppendFile for RealAppender {
-    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.file.write_all_at(bytes, self.end)?;
-        self.end += bytes.len() as u64;
-        self.length = self.length.max(self.end);
-        Ok(())
-    }
-
-    fn sync(&mut self) -> io::Result<()> {
-        self.file.sync_data()
-    }
-
-    fn cut(&mut self, length: u64) -> io::Result<()> {
-        self.file.set_len(length)?;
-        (self.end, self.length) = (length, length);
-        Ok(())
-    }
-
-    fn fill(&mut self, bytes: u64) -> io::Result<()> {
-        let (mut at, to) = (self.length, self.end + bytes);
-        while at < to {
-            let part = (ZEROS.len() - at as usize % ZEROS.len()).min((to - at) as usize);
-            self.file.write_all_at(&ZEROS[..part], at)?;
-            at += part as u64;
-        }
-        self.length = at;
-        Ok(())
-    }
-
-    fn reserve(&mut self, bytes: u64) -> io::Result<()> {
-        match rustix::fs::fallocate(&self.file, FallocateFlags::KEEP_SIZE, 0, bytes) {
-            Ok(()) | Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
-    }
+/// Whether the file system of temporary files takes direct writes.
+#[cfg(test)]
+pub(crate) fn takes_direct_writes() -> bool {
+    rustix::fs::fcntl_setfl(tempfile::tempfile().unwrap(), rustix::fs::OFlags::DIRECT).is_ok()
 }
 
 #[cfg(test)]

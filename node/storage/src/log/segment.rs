@@ -81,7 +81,11 @@ impl Segment {
             self.filled = self.length;
         }
         self.half_written = true;
-        self.file.append(&batch.bytes).map_err(failed("append"))?;
+        let appended = match sync_follows {
+            true => self.file.append_before_sync(&batch.bytes),
+            false => self.file.append(&batch.bytes),
+        };
+        appended.map_err(failed("append"))?;
         self.half_written = false;
         self.length += batch.bytes.len() as u64;
         self.last = batch.last;
@@ -130,5 +134,25 @@ impl Segment {
     /// How much of it is durable.
     pub(super) fn synced(&self) -> u64 {
         self.synced
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::RealDisk;
+
+    #[test]
+    fn a_real_segment_is_written_in_whole_pages_before_a_sync_and_closed_at_its_last_record() {
+        let home = tempfile::tempdir().unwrap();
+        let mut segment = Segment::create(&RealDisk, home.path(), 1, 1, 1 << 20).unwrap();
+        let stored = || std::fs::read(segment_path(home.path(), 1)).unwrap();
+        let batch =
+            Batch { segment: 1, offset: START as u64, first: 1, last: 1, bytes: vec![7; 100] };
+        segment.append(&batch, true).unwrap();
+        segment.sync().unwrap();
+        assert_eq!(stored().len().is_multiple_of(4_096), crate::disk::real::takes_direct_writes());
+        segment.close().unwrap();
+        assert_eq!(stored()[START..], batch.bytes);
     }
 }
