@@ -99,6 +99,7 @@ mod tests {
             resident: 1,
             disk: 1,
             amplification: [1.0, 2.0],
+            puts: 1,
             cpu: 1.0,
         };
         let journal = Journal::<Outcome>::open(&path).unwrap();

@@ -3,7 +3,8 @@
 //! A ratio is Kvasir's rate divided by that of the better peer in the same run; the median, the least
 //! and the greatest of these are given, so that a figure of one lucky run shows as one.
 
-use crate::rows::Outcome;
+use crate::rows::{DURABLE, Outcome};
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 /// One outcome, of which engine and in which run.
@@ -50,6 +51,15 @@ pub fn grouped(figure: f64) -> String {
     out
 }
 
+/// With which rows the bytes that a row wrote are summed: those of its data set, since a large merge falls into one row or
+/// the next. Durable puts stand alone: they cost a page for each sync, and a faster engine does more of them.
+fn group_of(row: &str) -> &str {
+    match row.split_once(": ") {
+        Some((set, name)) if !name.starts_with(DURABLE) => set,
+        _ => row,
+    }
+}
+
 impl Report {
     /// Adds an outcome.
     pub fn add(&mut self, entry: Entry) {
@@ -88,6 +98,7 @@ impl Report {
     pub fn markdown(&self, engines: &[String]) -> String {
         let mut out = String::new();
         self.rates(engines, &mut out);
+        self.written(engines, &mut out);
         self.costs(engines, &mut out);
         out
     }
@@ -111,6 +122,39 @@ impl Report {
                 _ => "-".into(),
             };
             let _ = writeln!(out, "| {row} | {} | {ratio} |", rates.join(" | "));
+        }
+    }
+
+    /// Bytes that went to the disk for a byte put, over all rows of a group, for each run.
+    fn to_disk(&self, group: &str, engine: &str) -> Vec<f64> {
+        let mut runs = BTreeMap::<u32, (f64, f64)>::new();
+        for Entry { run, outcome, .. } in self.entries.iter().filter(|e| e.engine == engine) {
+            if outcome.puts > 0 && group_of(&outcome.row) == group {
+                let (written, puts) = runs.entry(*run).or_default();
+                *written += outcome.amplification[1] * outcome.puts as f64;
+                *puts += outcome.puts as f64;
+            }
+        }
+        runs.into_values().map(|(written, puts)| written / puts).collect()
+    }
+
+    fn written(&self, engines: &[String], out: &mut String) {
+        let mut groups: Vec<&str> = Vec::new();
+        for entry in self.entries.iter().filter(|entry| entry.outcome.puts > 0) {
+            if !groups.contains(&group_of(&entry.outcome.row)) {
+                groups.push(group_of(&entry.outcome.row));
+            }
+        }
+        if groups.is_empty() {
+            return;
+        }
+        let _ = writeln!(out, "\n| bytes to disk for a byte put | {} |", engines.join(" | "));
+        let _ = writeln!(out, "|---|{}", "---:|".repeat(engines.len()));
+        for group in groups {
+            let cell =
+                |engine: &String| median(self.to_disk(group, engine)).map_or("-".into(), grouped);
+            let cells: Vec<String> = engines.iter().map(cell).collect();
+            let _ = writeln!(out, "| {group} | {} |", cells.join(" | "));
         }
     }
 
@@ -154,6 +198,7 @@ mod tests {
             resident: 5_000_000,
             disk: 7_000_000,
             amplification: [0.0; 2],
+            puts: 0,
             cpu: 0.5,
         };
         Entry { run, engine: engine.into(), outcome }
@@ -187,5 +232,23 @@ mod tests {
         let text = report.markdown(&["kvasir".to_string()]);
         assert!(text.contains("| s: get | 1,234,567 | - |"), "{text}");
         assert_eq!((median(vec![]), median(vec![4.0, 1.0])), (None, Some(2.5)));
+    }
+
+    #[test]
+    fn bytes_written_are_summed_over_the_rows_of_a_set_by_their_puts() {
+        let mut report = Report::default();
+        let rows = [("s: load", 300, 2.0), ("s: get", 0, 0.0), ("s: mix", 100, 10.0)];
+        for (row, puts, to_disk) in rows.into_iter().chain([("s: durable put, 1 writer", 50, 20.0)])
+        {
+            let mut entry = entry(0, "kvasir", 1.0);
+            entry.outcome =
+                Outcome { row: row.into(), puts, amplification: [1.0, to_disk], ..entry.outcome };
+            report.add(entry);
+        }
+        let text = report.markdown(&["kvasir", "fjall"].map(String::from));
+        assert!(
+            text.contains("| s | 4.00 | - |\n| s: durable put, 1 writer | 20.00 | - |\n"),
+            "{text}"
+        );
     }
 }

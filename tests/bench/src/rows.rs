@@ -43,6 +43,9 @@ pub enum Rows {
     Few,
 }
 
+/// What the names of the rows begin with whose puts are synced.
+pub const DURABLE: &str = "durable put";
+
 /// What one row measured.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Outcome {
@@ -59,6 +62,8 @@ pub struct Outcome {
     /// Bytes written by the process for each byte put, background work included, in both counts of
     /// [`measure::written`]; 0 without puts.
     pub amplification: [f64; 2],
+    /// How many of the operations were puts.
+    pub puts: u64,
     /// Processor time of the whole process in microseconds for each operation: what is left to
     /// compare by where something else keeps the machine busy.
     pub cpu: f64,
@@ -68,8 +73,10 @@ impl Line for Outcome {
     fn line(&self) -> String {
         let [a, b, c] = self.micros;
         let (rate, resident, disk, cpu) = (self.rate, self.resident, self.disk, self.cpu);
-        let (row, [written, to_disk]) = (&self.row, self.amplification);
-        format!("{row}\t{rate}\t{a}\t{b}\t{c}\t{resident}\t{disk}\t{written}\t{cpu}\t{to_disk}")
+        let (row, [written, to_disk], puts) = (&self.row, self.amplification, self.puts);
+        format!(
+            "{row}\t{rate}\t{a}\t{b}\t{c}\t{resident}\t{disk}\t{written}\t{cpu}\t{to_disk}\t{puts}"
+        )
     }
 
     fn parse(line: &str) -> Option<Self> {
@@ -82,6 +89,7 @@ impl Line for Outcome {
             resident: number(5)? as u64,
             disk: number(6)? as u64,
             amplification: [number(7)?, number(9)?],
+            puts: number(10)? as u64,
             cpu: number(8)?,
         })
     }
@@ -218,6 +226,7 @@ impl Course<'_> {
             resident,
             disk,
             amplification,
+            puts: timed.puts,
             cpu: timed.cpu.as_secs_f64() * 1e6 / operations,
         });
     }
@@ -339,7 +348,7 @@ impl Course<'_> {
     fn durable(&mut self) {
         let values = Values::new(self.scale.value_bytes);
         for (writers, name) in [(1, "1 writer"), (4, "4 writers"), (16, "16 writers")] {
-            let row = format!("durable put, {name}");
+            let row = format!("{DURABLE}, {name}");
             if !self.is_wanted(&row) {
                 continue;
             }
@@ -475,6 +484,7 @@ mod tests {
             resident: 1 << 27,
             disk: 1 << 28,
             amplification: [2.5, 3.5],
+            puts: 9,
             cpu: 3.25,
         };
         assert_eq!(Outcome::parse(&outcome.line()), Some(outcome));
