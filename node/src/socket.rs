@@ -102,4 +102,17 @@ pub(crate) mod tests {
             assert_eq!(came, pieces.concat());
         }
     }
+
+    #[test]
+    fn an_attached_socket_outlives_the_runtime_that_made_it() {
+        let runtime = || tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
+        let (first, second) = (runtime(), runtime());
+        let (mut near, mut far) = first.block_on(pair());
+        second.block_on(async { [&mut near, &mut far].map(Socket::attach) });
+        drop(first);
+        second.block_on(async {
+            near.write_u8(7).await.unwrap();
+            assert_eq!(far.read_u8().await.unwrap(), 7);
+        });
+    }
 }

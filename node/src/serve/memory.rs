@@ -161,4 +161,13 @@ mod tests {
         let (fitted, _) = fit(set, 16, Some(1 << 30));
         assert_eq!(fitted.http.bodies_max_bytes, Size(100 << 20), "who sets one keeps it");
     }
+
+    #[test]
+    fn a_tight_limit_lowers_the_number_of_workers_unless_that_is_set() {
+        let mut config = Config::default();
+        config.workers.pack = false;
+        assert_eq!(fit(config.clone(), 64, Some(1 << 29)).1, 6);
+        config.workers.count = 64;
+        assert_eq!(fit(config, 64, Some(1 << 29)).1, 64);
+    }
 }

@@ -107,3 +107,27 @@ fn none_is_packed_where_that_is_turned_off() {
         busy(&cluster.nodes[0].http, &clients, watch).await;
     });
 }
+
+#[test]
+fn a_node_with_packed_connections_stops_in_good_order() {
+    run(async {
+        let mut cluster = Cluster::formed(1, 1, &["workers.count=4"]).await;
+        let mut tasks = JoinSet::new();
+        for number in 0..CLIENTS {
+            let (client, server) = (Cluster::another_client(), cluster.nodes[0].http.clone());
+            tasks.spawn_local(async move {
+                let path = format!("/v1/kv/b/{number}");
+                while let Ok(answer) = client.ask(&server, Ask::new(Method::GET, &path)).await {
+                    assert_eq!(answer.status, 404);
+                    sleep(Duration::from_millis(10)).await;
+                }
+            });
+        }
+        until_packed(&cluster, |guests| guests >= 4.0).await;
+        cluster.signal(0, "TERM");
+        let ended = tokio::time::timeout(PATIENCE, tasks.join_all()).await;
+        assert!(ended.is_ok(), "clients are still served: {}", cluster.log(0));
+        assert_eq!(cluster.wait(0), Some(0), "{}", cluster.log(0));
+        assert!(cluster.log(0).contains("stopped in good order"), "{}", cluster.log(0));
+    });
+}
