@@ -6,7 +6,7 @@
 //! with it whatever has arrived. A record that nobody asks about is written when enough is buffered
 //! or at a tick, and synced at the ticks of `periodic`.
 
-use super::{Answer, Log};
+use super::{Answer, Buffer, Log};
 use crate::error::{IoFailure, WriteError};
 use crate::guard::lock;
 use crate::ticket::Source;
@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 /// After so many looks in a row that found nobody new a group is complete.
-const QUIET_YIELDS: u32 = 2;
+const QUIET_YIELDS: u32 = 16;
 /// A group is complete after this many looks, whoever may still come.
 const GATHER_YIELDS: u32 = 64;
 /// Fewer tasks than this are no group that would be worth waiting for.
@@ -187,13 +187,19 @@ impl Log {
         sequence <= reached.load(Ordering::Acquire)
     }
 
+    /// How large the next group is so far. The threads that wait say nothing of it: those of the last group count among
+    /// them until they get a processor.
+    fn unsynced_records(&self, buffer: &Buffer) -> usize {
+        buffer.last.saturating_sub(self.synced.load(Ordering::Acquire)) as usize
+    }
+
     /// Gives the other threads of the last group a moment to join this one. The caller writes next.
     fn gather(&self, expected: usize) {
         let (mut here, mut quiet) = (1, 0);
         for _ in 0..GATHER_YIELDS {
             std::thread::yield_now();
             let buffer = lock(&self.buffer);
-            let now = buffer.waiting.threads;
+            let now = self.unsynced_records(&buffer);
             if now >= expected || buffer.waiting.at_once > 0 {
                 return;
             }
