@@ -20,7 +20,7 @@ pub struct Scale {
     /// Keys stored.
     pub keys: u64,
     pub value_bytes: usize,
-    /// Lookups of a row, and updates of most rows that overwrite; one thread overwrites as many keys as there are.
+    /// Hits of a row, and updates of most rows that overwrite; one thread overwrites as many keys as there are.
     pub operations: u64,
     /// Entries put into the log before the kill.
     pub unflushed: u64,
@@ -277,7 +277,8 @@ impl Course<'_> {
                 false
             };
             let row = format!("get miss, {name}, {threads} thread{plural}");
-            self.row(&row, store, threads, scale.operations, limit, &miss);
+            // A million misses take half a second, which one slow moment of the machine decides: only time ends this row.
+            self.row(&row, store, threads, u64::MAX, limit, &miss);
         }
         let short = |dice: &mut Dice, _: u64, _: &mut [u8]| {
             let from = key(dice.below(keys));
