@@ -12,6 +12,7 @@ use crate::manifest::{Named, table_path};
 use crate::memtable::Version;
 use crate::merge::{Item, Run};
 use crate::options::{LEVELS, READ_AHEAD_BYTES, StoreOptions};
+use crate::reclaim::Reclaim;
 use crate::spans::{Span, Spans};
 use crate::table::{
     Absence, Cursor, LevelCursor, Lookup, Probe, ReadMode, Table, TableContext, TableError,
@@ -34,6 +35,7 @@ const TRIED_TABLES: usize = 8;
 pub(crate) struct Tables {
     disk: Arc<dyn Disk>,
     maintenance: Arc<dyn Maintenance>,
+    pub(crate) reclaim: Arc<Reclaim>,
     dir: PathBuf,
     context: TableContext,
     writer: TableOptions,
@@ -52,7 +54,7 @@ pub(crate) struct TableFile {
 struct Name {
     obsolete: AtomicBool,
     path: PathBuf,
-    disk: Arc<dyn Disk>,
+    reclaim: Arc<Reclaim>,
     maintenance: Arc<dyn Maintenance>,
 }
 
@@ -79,7 +81,8 @@ impl Tables {
             compression: options.compression,
             ..TableOptions::default()
         };
-        Self { disk, maintenance, dir, context, writer }
+        let reclaim = Arc::new(Reclaim::new(disk.clone(), dir.clone()));
+        Self { disk, maintenance, reclaim, dir, context, writer }
     }
 
     /// How tables of a level are built. Those of level 0 get a longer filter: a lookup may pass many
@@ -114,7 +117,7 @@ impl Tables {
             return Err(damaged(detail).into());
         }
         let table = Arc::new(Table::open(TableId(id), &path, file, &self.context)?);
-        let name = Name::new(path, &self.disk, &self.maintenance);
+        let name = Name::new(path, &self.reclaim, &self.maintenance);
         Ok(Arc::new(TableFile { table, swept, name }))
     }
 
@@ -150,7 +153,7 @@ impl TableFile {
         Arc::new(TableFile {
             table: Arc::new(self.table.with_gaps()),
             swept: self.swept,
-            name: Name::new(self.name.path.clone(), &self.name.disk, &self.name.maintenance),
+            name: Name::new(self.name.path.clone(), &self.name.reclaim, &self.name.maintenance),
         })
     }
 
@@ -169,18 +172,18 @@ impl TableFile {
 }
 
 impl Name {
-    fn new(path: PathBuf, disk: &Arc<dyn Disk>, maintenance: &Arc<dyn Maintenance>) -> Self {
-        let (disk, maintenance) = (disk.clone(), maintenance.clone());
-        Self { obsolete: AtomicBool::new(false), path, disk, maintenance }
+    fn new(path: PathBuf, reclaim: &Arc<Reclaim>, maintenance: &Arc<dyn Maintenance>) -> Self {
+        let (reclaim, maintenance) = (reclaim.clone(), maintenance.clone());
+        Self { obsolete: AtomicBool::new(false), path, reclaim, maintenance }
     }
 }
 
 impl Drop for Name {
     fn drop(&mut self) {
         if self.obsolete.load(Ordering::Acquire) {
-            let (disk, path) = (self.disk.clone(), std::mem::take(&mut self.path));
-            // An orphan if this fails or never runs; the next start removes it.
-            let job = Box::new(move || _ = disk.remove_gradually(&path));
+            let (reclaim, path) = (self.reclaim.clone(), std::mem::take(&mut self.path));
+            // An orphan if this never runs; the next start removes it.
+            let job = Box::new(move || reclaim.remove(&path));
             self.maintenance.submit(Lane::Compact, job);
         }
     }

@@ -23,6 +23,7 @@ pub mod meta;
 mod numbers;
 pub mod observer;
 pub mod options;
+mod reclaim;
 mod sealed;
 mod spans;
 pub mod stats;

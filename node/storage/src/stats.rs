@@ -18,6 +18,8 @@ pub struct StoreStats {
     pub bytes_by_level: Vec<u64>,
     /// Gauge: bytes that would have to leave their levels for all to be within their targets.
     pub compaction_debt_bytes: u64,
+    /// Gauge: bytes of tables that were merged away and still take room on the volume.
+    pub obsolete_bytes: u64,
     /// Gauge: bytes held by the block cache.
     pub cache_bytes: u64,
     /// Gauge: bytes of log segments on disk.

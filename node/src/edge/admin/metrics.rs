@@ -452,6 +452,11 @@ impl Page {
             ("memtables_waiting", "Frozen memtables not flushed yet.", stats.immutable_memtables),
             ("table_bytes", "Bytes of all tables.", stats.table_bytes),
             ("compaction_debt_bytes", "Bytes above the targets.", stats.compaction_debt_bytes),
+            (
+                "obsolete_bytes",
+                "Bytes of merged tables that wait to be freed.",
+                stats.obsolete_bytes,
+            ),
             ("cache_bytes", "Bytes held by the block cache.", stats.cache_bytes),
             ("resident_bytes", "Indexes and filters beside the cache.", stats.resident_bytes),
             ("log_bytes", "Bytes of log segments.", stats.log_bytes),

@@ -15,7 +15,7 @@ mod tree;
 pub use crash::Crash;
 pub use faults::{Fault, Op};
 
-use super::{AppendFile, DirLock, Disk, RandomRead, Space};
+use super::{AppendFile, DirLock, Disk, RandomRead, Space, Unlinked, before_last_piece};
 use crate::maintenance::Lane;
 use faults::Faults;
 use std::collections::BTreeMap;
@@ -199,10 +199,10 @@ impl Disk for MemoryDisk {
         inner.tree.remove(path)
     }
 
-    fn remove_gradually(&self, path: &Path) -> io::Result<()> {
+    fn unlink(&self, path: &Path) -> io::Result<Option<Box<dyn Unlinked>>> {
         let mut inner = self.inner();
         inner.faults.check(Op::Remove, path)?;
-        inner.tree.remove_gradually(path)
+        Ok(inner.tree.unlink(path)?.map(|bytes| Box::new(Nameless(bytes)) as _))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -248,6 +248,19 @@ impl Disk for MemoryDisk {
         let used = inner.tree.used();
         let total = inner.faults.capacity.unwrap_or(1 << 40);
         Ok(Space { free: total.saturating_sub(used), total })
+    }
+}
+
+/// Only a length: its room counts as free from the start.
+struct Nameless(u64);
+
+impl Unlinked for Nameless {
+    fn bytes(&self) -> u64 {
+        self.0
+    }
+
+    fn free_piece(&mut self) -> bool {
+        before_last_piece(self.0).map(|left| self.0 = left).is_some()
     }
 }
 

@@ -41,10 +41,18 @@ pub trait Disk: Send + Sync + 'static {
     /// Removes a file's name. Readers that are open keep reading.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// As [`Disk::remove`]; where the file has no other name and no reader, its room is given back piece by piece. So the
-    /// file may be shorter for whoever opens it at that moment, and if a crash undoes the removal.
+    /// As [`Disk::remove`]; where the file has no other name and no reader, the caller gets it, to give its room back piece by
+    /// piece. So the file may be shorter for whoever opens it at that moment, and if a crash undoes the removal.
+    fn unlink(&self, path: &Path) -> io::Result<Option<Box<dyn Unlinked>>> {
+        self.remove(path).map(|()| None)
+    }
+
+    /// [`Disk::unlink`], and one piece after the other without a pause.
     fn remove_gradually(&self, path: &Path) -> io::Result<()> {
-        self.remove(path)
+        if let Some(mut file) = self.unlink(path)? {
+            while file.free_piece() {}
+        }
+        Ok(())
     }
 
     /// Renames atomically within one directory, replacing what `to` named.
@@ -121,6 +129,20 @@ pub trait AppendFile: Send {
     /// Reserves space so that appends up to `bytes` cannot fail for lack of it, where the file
     /// system can; does not change the length.
     fn reserve(&mut self, bytes: u64) -> io::Result<()>;
+}
+
+/// A file without a name and without readers. Dropping it frees whatever room it still takes.
+pub trait Unlinked: Send {
+    /// Its length.
+    fn bytes(&self) -> u64;
+
+    /// Cuts off its last piece. `false`: only one is left, or the file system refuses; the rest goes when it is dropped.
+    fn free_piece(&mut self) -> bool;
+}
+
+/// The bytes before the last piece of a file; none if it has only one.
+fn before_last_piece(bytes: u64) -> Option<u64> {
+    (bytes > PIECE_BYTES).then(|| (bytes - 1) / PIECE_BYTES * PIECE_BYTES)
 }
 
 /// The exclusive lock of a data directory; released by dropping it.

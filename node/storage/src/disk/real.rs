@@ -3,7 +3,7 @@
 
 mod append;
 
-use super::{AppendFile, DirLock, Disk, PIECE_BYTES, RandomRead, Space};
+use super::{AppendFile, DirLock, Disk, RandomRead, Space, Unlinked, before_last_piece};
 use append::Appender;
 use rustix::io::ReadWriteFlags;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
@@ -26,15 +26,30 @@ struct RealReader {
     length: u64,
 }
 
-/// Cuts a file down to one piece, unless it has a name or a reader.
-fn shrink(file: &File) -> io::Result<()> {
-    let metadata = file.metadata()?;
-    if metadata.nlink() > 0 {
-        return Ok(());
+struct RealUnlinked {
+    file: File,
+    length: u64,
+}
+
+impl RealUnlinked {
+    /// None if the file has a name or a reader.
+    fn claim(file: File) -> Option<Self> {
+        let about = file.metadata().ok().filter(|about| about.nlink() == 0)?;
+        file.try_lock().ok()?;
+        Some(Self { file, length: about.len() })
     }
-    file.try_lock()?;
-    let pieces = metadata.len().div_ceil(PIECE_BYTES);
-    (1..pieces).rev().try_for_each(|left| file.set_len(left * PIECE_BYTES))
+}
+
+impl Unlinked for RealUnlinked {
+    fn bytes(&self) -> u64 {
+        self.length
+    }
+
+    fn free_piece(&mut self) -> bool {
+        let cut = before_last_piece(self.length).filter(|left| self.file.set_len(*left).is_ok());
+        self.length = cut.unwrap_or(self.length);
+        cut.is_some()
+    }
 }
 
 struct RealLock {
@@ -46,7 +61,7 @@ impl DirLock for RealLock {}
 impl Disk for RealDisk {
     fn open_read(&self, path: &Path) -> io::Result<Arc<dyn RandomRead>> {
         let file = File::open(path)?;
-        // It keeps `shrink` away. Where the file system has no locks, nothing shrinks.
+        // It keeps the file whole after `unlink`. Where the file system has no locks, nothing shrinks.
         let _ = file.try_lock_shared();
         let length = file.metadata()?.len();
         Ok(Arc::new(RealReader { file, length }))
@@ -84,14 +99,12 @@ impl Disk for RealDisk {
         fs::remove_file(path)
     }
 
-    fn remove_gradually(&self, path: &Path) -> io::Result<()> {
+    fn unlink(&self, path: &Path) -> io::Result<Option<Box<dyn Unlinked>>> {
         let file = OpenOptions::new().write(true).open(path).ok();
         // A file system that says 0 here does not count names, and cannot tell whether a checkpoint has the file too.
         let file = file.filter(|file| file.metadata().is_ok_and(|about| about.nlink() == 1));
         fs::remove_file(path)?;
-        // Whatever is left goes at once, when the last one closes the file.
-        let _ = file.as_ref().map(shrink);
-        Ok(())
+        Ok(file.and_then(RealUnlinked::claim).map(|file| Box::new(file) as _))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -169,6 +182,7 @@ pub(crate) fn takes_direct_writes() -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::disk::PIECE_BYTES;
 
     #[test]
     fn a_directory_of_the_machine_does_what_the_seam_says() {
@@ -250,6 +264,16 @@ mod tests {
         RealDisk.remove_gradually(&path).unwrap();
         assert_eq!((path.exists(), witness.metadata().unwrap().len()), (false, PIECE_BYTES));
         assert_eq!(RealDisk.remove_gradually(&path).unwrap_err().kind(), io::ErrorKind::NotFound);
+    }
+
+    #[test]
+    fn an_unlinked_file_keeps_what_was_not_freed() {
+        let (_home, path, content) = large_file();
+        let witness = File::open(&path).unwrap();
+        let mut file = RealDisk.unlink(&path).unwrap().unwrap();
+        assert_eq!((path.exists(), file.bytes()), (false, content.len() as u64));
+        assert!(file.free_piece());
+        assert_eq!([file.bytes(), witness.metadata().unwrap().len()], [3 * PIECE_BYTES; 2]);
     }
 
     #[test]

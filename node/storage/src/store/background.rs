@@ -40,6 +40,11 @@ impl Engine {
             self.retry_quarantines(now_ms);
             self.tick_scrub(now_ms);
         }
+        if self.tables.reclaim.claim_step(now_ms) {
+            self.submit(Lane::Compact, |engine| {
+                engine.tables.reclaim.step(engine.now_ms.load(Ordering::Relaxed));
+            });
+        }
         self.admit_stalled();
     }
 
@@ -146,6 +151,7 @@ impl Engine {
             self.log.write_out();
         }
         self.log.finish(lock(&self.edit).floor);
+        self.tables.reclaim.free_all();
         let released = lock(&self.dir_lock).take();
         drop(released);
     }

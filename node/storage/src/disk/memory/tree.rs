@@ -178,13 +178,16 @@ impl Tree {
     }
 
     /// The worst that the seam allows: the file is short on the medium before its name is gone there.
-    pub(super) fn remove_gradually(&mut self, path: &Path) -> io::Result<()> {
+    /// Gives the length of a file that nobody else has.
+    pub(super) fn unlink(&mut self, path: &Path) -> io::Result<Option<u64>> {
         let id = self.id(path)?;
         let names = self.names.values().filter(|named| **named == id).count();
-        if names == 1 && self.file(id).handles == 0 {
-            self.cut(id, self.file(id).bytes.len() as u64 / 2, true);
+        let alone = names == 1 && self.file(id).handles == 0;
+        let length = alone.then(|| self.file(id).bytes.len() as u64);
+        if let Some(length) = length {
+            self.cut(id, length / 2, true);
         }
-        self.remove(path)
+        self.remove(path).map(|()| length)
     }
 
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {

@@ -11,6 +11,7 @@ mod model;
 mod quarantine;
 mod random_crash;
 mod ranges;
+mod reclaim;
 mod recurring;
 mod salvage;
 mod scrub;
