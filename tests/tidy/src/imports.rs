@@ -65,9 +65,11 @@ const STORAGE: &[Row] = &[
     ("options", &["error", "numbers", "table"]),
     ("merge", &["error", "memtable", "table"]),
     ("manifest", &["error", "disk", "meta", "options", "sealed", "spans"]),
+    ("reclaim", &["disk", "guard", "stats"]),
     (
         "levels",
         &[
+            "reclaim",
             "error",
             "key",
             "disk",
