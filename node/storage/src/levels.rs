@@ -11,8 +11,8 @@ use crate::maintenance::{Lane, Maintenance};
 use crate::manifest::{Named, table_path};
 use crate::memtable::Version;
 use crate::merge::{Item, Run};
+use crate::obsolete::ObsoleteTables;
 use crate::options::{LEVELS, READ_AHEAD_BYTES, StoreOptions};
-use crate::reclaim::Reclaim;
 use crate::spans::{Span, Spans};
 use crate::table::{
     Absence, Cursor, LevelCursor, Lookup, Probe, ReadMode, Table, TableContext, TableError,
@@ -35,7 +35,7 @@ const TRIED_TABLES: usize = 8;
 pub(crate) struct Tables {
     disk: Arc<dyn Disk>,
     maintenance: Arc<dyn Maintenance>,
-    pub(crate) reclaim: Arc<Reclaim>,
+    pub(crate) obsolete_tables: Arc<ObsoleteTables>,
     dir: PathBuf,
     context: TableContext,
     writer: TableOptions,
@@ -54,7 +54,7 @@ pub(crate) struct TableFile {
 struct Name {
     obsolete: AtomicBool,
     path: PathBuf,
-    reclaim: Arc<Reclaim>,
+    obsolete_tables: Arc<ObsoleteTables>,
     maintenance: Arc<dyn Maintenance>,
 }
 
@@ -81,8 +81,8 @@ impl Tables {
             compression: options.compression,
             ..TableOptions::default()
         };
-        let reclaim = Arc::new(Reclaim::new(disk.clone(), dir.clone()));
-        Self { disk, maintenance, reclaim, dir, context, writer }
+        let obsolete_tables = Arc::new(ObsoleteTables::new(disk.clone(), dir.clone()));
+        Self { disk, maintenance, obsolete_tables, dir, context, writer }
     }
 
     /// How tables of a level are built. Those of level 0 get a longer filter: a lookup may pass many
@@ -117,7 +117,7 @@ impl Tables {
             return Err(damaged(detail).into());
         }
         let table = Arc::new(Table::open(TableId(id), &path, file, &self.context)?);
-        let name = Name::new(path, &self.reclaim, &self.maintenance);
+        let name = Name::new(path, &self.obsolete_tables, &self.maintenance);
         Ok(Arc::new(TableFile { table, swept, name }))
     }
 
@@ -153,7 +153,11 @@ impl TableFile {
         Arc::new(TableFile {
             table: Arc::new(self.table.with_gaps()),
             swept: self.swept,
-            name: Name::new(self.name.path.clone(), &self.name.reclaim, &self.name.maintenance),
+            name: Name::new(
+                self.name.path.clone(),
+                &self.name.obsolete_tables,
+                &self.name.maintenance,
+            ),
         })
     }
 
@@ -172,18 +176,23 @@ impl TableFile {
 }
 
 impl Name {
-    fn new(path: PathBuf, reclaim: &Arc<Reclaim>, maintenance: &Arc<dyn Maintenance>) -> Self {
-        let (reclaim, maintenance) = (reclaim.clone(), maintenance.clone());
-        Self { obsolete: AtomicBool::new(false), path, reclaim, maintenance }
+    fn new(
+        path: PathBuf,
+        obsolete_tables: &Arc<ObsoleteTables>,
+        maintenance: &Arc<dyn Maintenance>,
+    ) -> Self {
+        let (obsolete_tables, maintenance) = (obsolete_tables.clone(), maintenance.clone());
+        Self { obsolete: AtomicBool::new(false), path, obsolete_tables, maintenance }
     }
 }
 
 impl Drop for Name {
     fn drop(&mut self) {
         if self.obsolete.load(Ordering::Acquire) {
-            let (reclaim, path) = (self.reclaim.clone(), std::mem::take(&mut self.path));
+            let (obsolete_tables, path) =
+                (self.obsolete_tables.clone(), std::mem::take(&mut self.path));
             // An orphan if this never runs; the next start removes it.
-            let job = Box::new(move || reclaim.remove(&path));
+            let job = Box::new(move || obsolete_tables.remove(&path));
             self.maintenance.submit(Lane::Compact, job);
         }
     }

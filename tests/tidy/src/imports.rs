@@ -65,11 +65,11 @@ const STORAGE: &[Row] = &[
     ("options", &["error", "numbers", "table"]),
     ("merge", &["error", "memtable", "table"]),
     ("manifest", &["error", "disk", "meta", "options", "sealed", "spans"]),
-    ("reclaim", &["disk", "guard", "stats"]),
+    ("obsolete", &["disk", "guard", "stats"]),
     (
         "levels",
         &[
-            "reclaim",
+            "obsolete",
             "error",
             "key",
             "disk",
@@ -106,6 +106,7 @@ const STORAGE: &[Row] = &[
             "manifest",
             "table",
             "levels",
+            "obsolete",
             "compaction",
             "spans",
         ],

@@ -66,7 +66,7 @@ impl Output<'_> {
                     piece = writer.estimated_bytes() + PIECE_BYTES;
                     if !(self.breathe)().is_urgent() {
                         writer.sync()?;
-                        self.tables.reclaim.free_piece();
+                        self.tables.obsolete_tables.free_piece();
                     }
                 }
             }

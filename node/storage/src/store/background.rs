@@ -40,9 +40,9 @@ impl Engine {
             self.retry_quarantines(now_ms);
             self.tick_scrub(now_ms);
         }
-        if self.tables.reclaim.claim_step(now_ms) {
+        if self.tables.obsolete_tables.claim_step(now_ms) {
             self.submit(Lane::Compact, |engine| {
-                engine.tables.reclaim.step(engine.now_ms.load(Ordering::Relaxed));
+                engine.tables.obsolete_tables.step(engine.now_ms.load(Ordering::Relaxed));
             });
         }
         self.admit_stalled();
@@ -151,7 +151,7 @@ impl Engine {
             self.log.write_out();
         }
         self.log.finish(lock(&self.edit).floor);
-        self.tables.reclaim.free_all();
+        self.tables.obsolete_tables.free_all();
         let released = lock(&self.dir_lock).take();
         drop(released);
     }

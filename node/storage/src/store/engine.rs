@@ -174,7 +174,7 @@ impl Engine {
             table_bytes: state.levels.bytes(),
             bytes_by_level: state.levels.sizes(),
             compaction_debt_bytes: debt(&state.levels.metas(), &Limits::from(&self.options)),
-            obsolete_bytes: self.tables.reclaim.bytes(),
+            obsolete_bytes: self.tables.obsolete_tables.bytes(),
             cache_bytes: cache.bytes,
             log_bytes: self.log.figures.bytes_on_disk.get(),
             waiting_updates: waiting,

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::disk::PIECE_BYTES;
-use crate::reclaim::INTERVAL_MS;
+use crate::obsolete::INTERVAL_MS;
 use crate::table::Compression;
 
 /// Flushes a table of four pieces and a half, always with the same keys.

@@ -21,17 +21,17 @@ const WAITING_MAX: u64 = 512 << 20;
 const PART_OF_FREE: u64 = 8;
 
 /// The obsolete tables of a store that still take room.
-pub(crate) struct Reclaim {
+pub(crate) struct ObsoleteTables {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     /// Oldest first. Held over calls of the disk, so only background lanes take it.
     waiting: Mutex<VecDeque<Box<dyn Unlinked>>>,
     bytes: Count,
-    /// When [`Reclaim::step`] is due; `u64::MAX` from then until it has run.
+    /// When [`ObsoleteTables::step`] is due; `u64::MAX` from then until it has run.
     due_ms: AtomicU64,
 }
 
-impl Reclaim {
+impl ObsoleteTables {
     pub(crate) fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> Self {
         let (waiting, bytes, due_ms) = Default::default();
         Self { disk, dir, waiting, bytes, due_ms }
@@ -75,7 +75,7 @@ impl Reclaim {
         while self.bytes() > WAITING_MAX.min(free / PART_OF_FREE) && self.free_piece() {}
     }
 
-    /// Whether the caller is to have [`Reclaim::step`] run. Does not wait.
+    /// Whether the caller is to have [`ObsoleteTables::step`] run. Does not wait.
     pub(crate) fn claim_step(&self, now_ms: u64) -> bool {
         let claim = |due_ms| (due_ms <= now_ms).then_some(u64::MAX);
         self.bytes() > 0 && self.due_ms.fetch_update(Relaxed, Relaxed, claim).is_ok()
