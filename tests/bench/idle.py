@@ -1,6 +1,6 @@
 """What a node costs that only has much lying there; for `tests/run bench idle`.
 
-Three nodes get keys and partitions, one of them dies, and the others get as many writes as there are to be hints. Then nobody
+Three nodes get keys and partitions, one of them dies, and each other gets as many writes as it is to hold hints. Then nobody
 asks for anything, and what processor time the two still need is printed every twenty seconds.
 """
 
@@ -16,6 +16,7 @@ from redis import BASE_PORT, TICK_US, kvasir
 
 CLIENTS = ["-c", "8", "-P", "16", "-d", "10", "-t", "set", "-r", "1000000000", "--csv"]
 PERIOD = 20
+ROOM_FOR_HINTS = "handoff.hints_max_bytes=1GiB"
 
 
 def write(ports, keys):
@@ -37,11 +38,11 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--kvasir", required=True, help="the program")
     parser.add_argument("--keys", type=int, default=10_000_000)
-    parser.add_argument("--hints", type=int, default=1_000_000)
+    parser.add_argument("--hints", type=int, default=1_000_000, help="on each living node")
     parser.add_argument("--doublings", type=int, default=4, help="of the 64 partitions")
     parser.add_argument("--periods", type=int, default=15, help="of twenty seconds that are watched")
     wish = parser.parse_args()
-    with kvasir(wish.kvasir, 3, 1, "periodic") as server:
+    with kvasir(wish.kvasir, 3, 1, "periodic", [ROOM_FOR_HINTS]) as server:
         admin = [f"--admin=http://127.0.0.1:{BASE_PORT + 200}", "--yes"]
         for _ in range(wish.doublings):
             subprocess.run([wish.kvasir, "ring", "apply", "double", *admin], check=True, stdout=subprocess.DEVNULL)
@@ -51,7 +52,8 @@ def main():
         nodes = sorted(int(pid) for pid, fields in server.processes() if int(fields[1]) == server.process.pid)
         os.kill(nodes.pop(), signal.SIGKILL)
         time.sleep(10)
-        write(ports[:2], wish.hints)
+        # Only the node that coordinates a write keeps a hint of it.
+        write(ports[:2], 2 * wish.hints)
         names = ["kvasir_handoff_hints", "kvasir_handoff_hints_overflowed_total"]
         for node in range(2):
             held, dropped = figures(node, names)

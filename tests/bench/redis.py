@@ -83,9 +83,9 @@ def redis(fsync):
     return Server([*command.split(), "--save", ""], REDIS_PORT)
 
 
-def kvasir(program, nodes, workers, durability):
+def kvasir(program, nodes, workers, durability, settings=()):
     command = f"{program} dev --nodes {nodes} --base-port {BASE_PORT} --keep FOLDER --set workers.count={workers}"
-    server = Server(command.split(), BASE_PORT + 300)
+    server = Server([*command.split(), *(f"--set={setting}" for setting in settings)], BASE_PORT + 300)
     with_settings = urllib.request.Request(
         f"http://127.0.0.1:{BASE_PORT}/v1/buckets/redis-0",
         json.dumps({"durability": durability}).encode(),
