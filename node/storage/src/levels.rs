@@ -283,6 +283,9 @@ impl Levels {
         let mut touched = 0;
         let levels = self.levels.iter().zip(&self.lasts).enumerate();
         for (slot, (depth, (level, lasts))) in candidates.iter_mut().zip(levels) {
+            if level.is_empty() {
+                continue;
+            }
             *slot = if depth == 0 { level } else { holder(level, lasts, key.as_bytes()) };
             touched = slot.iter().fold(touched, |sum, file| sum ^ file.table.touch(probe));
         }

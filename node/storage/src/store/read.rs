@@ -180,8 +180,13 @@ impl Drop for Place {
 }
 
 fn in_memory(state: &State, key: &TableKey) -> Option<Version> {
-    let frozen = state.frozen.iter().rev().map(|frozen| &frozen.memtable);
-    std::iter::once(&state.active).chain(frozen).find_map(|memtable| memtable.get(key))
+    // In a store that is only read the memtable is empty, and its buckets would cost a cache miss each time.
+    if !state.active.is_empty()
+        && let Some(version) = state.active.get(key)
+    {
+        return Some(version);
+    }
+    state.frozen.iter().rev().find_map(|frozen| frozen.memtable.get(key))
 }
 
 fn memory_run(memtable: &Arc<Memtable>, sequence: u64, from: &TableKey) -> Run {
