@@ -88,3 +88,22 @@ impl ObsoleteTables {
         self.due_ms.store(now_ms.saturating_add(INTERVAL_MS), Relaxed);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::RealDisk;
+
+    #[test]
+    fn no_more_than_the_bound_waits_however_large_the_volume() {
+        let home = tempfile::tempdir().unwrap();
+        let obsolete = ObsoleteTables::new(Arc::new(RealDisk), home.path().into());
+        for name in ["1.table", "2.table"] {
+            let path = home.path().join(name);
+            // Sparse: it takes no room.
+            std::fs::File::create(&path).unwrap().set_len(WAITING_MAX * 3 / 4).unwrap();
+            obsolete.remove(&path);
+        }
+        assert!((1..=WAITING_MAX).contains(&obsolete.bytes()), "{}", obsolete.bytes());
+    }
+}

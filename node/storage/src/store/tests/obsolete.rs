@@ -13,7 +13,14 @@ fn flush_pieces(rig: &Rig) {
 
 /// A store on a volume of so many bytes that has just merged two such tables.
 fn merged(capacity: Option<u64>) -> Rig {
+    merged_of(2, capacity)
+}
+
+/// The same where a merge takes so many tables.
+fn merged_of(level0_tables: usize, capacity: Option<u64>) -> Rig {
     let rig = Rig::new(StoreOptions {
+        level0_tables,
+        level0_stop: tiny().level0_stop.max(level0_tables + 1),
         memtable_bytes: 16 << 20,
         log_buffer_bytes: 16 << 20,
         table_bytes: 16 << 20,
@@ -22,7 +29,7 @@ fn merged(capacity: Option<u64>) -> Rig {
         ..tiny()
     });
     rig.disk.set_capacity(capacity);
-    (0..2).for_each(|_| flush_pieces(&rig));
+    (0..level0_tables).for_each(|_| flush_pieces(&rig));
     rig.work.run_all();
     assert_eq!(rig.store.stats().compactions, 1);
     rig
@@ -59,6 +66,20 @@ fn each_piece_that_is_written_frees_one() {
     assert_eq!(pieces_at(&rig, 0), 9);
     flush_pieces(&rig);
     assert_eq!(pieces_at(&rig, 0), 5);
+}
+
+#[test]
+fn a_flush_that_updates_will_soon_wait_for_frees_nothing() {
+    // Five tables are more than half of the eight that stop updates; a sixth starts no merge yet.
+    let rig = merged_of(7, None);
+    for number in 0..5 {
+        rig.put(number, b"small").unwrap();
+        rig.flush();
+    }
+    let waiting = pieces_at(&rig, 0);
+    flush_pieces(&rig);
+    assert!(waiting > 0);
+    assert_eq!(pieces_at(&rig, 0), waiting);
 }
 
 #[test]
