@@ -76,8 +76,8 @@ pub struct Dev {
     /// Keep data and logs in this folder; a cluster that is there already is started again
     #[arg(long, value_name = "DIR")]
     pub keep: Option<PathBuf>,
-    /// Run this shell command against the ready cluster, with KVASIR_URL and KVASIR_ADMIN_URL set,
-    /// stop, and exit with its status
+    /// Run this shell command against the ready cluster, stop, and exit with its status.
+    /// KVASIR_URL and KVASIR_ADMIN_URL hold the URLs of all nodes, separated by commas
     #[arg(long, value_name = "COMMAND")]
     pub exec: Option<String>,
 }
