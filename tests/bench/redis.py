@@ -1,6 +1,7 @@
 """The Redis port beside Debian's Redis, asked by redis-benchmark in turns; for `tests/run bench redis`.
 
 Each turn starts a fresh server, gives it keys and asks for each row once. The figures are medians over the turns.
+With --before, another program of Kvasir takes the place of Redis.
 """
 
 import argparse
@@ -17,6 +18,7 @@ import urllib.request
 
 BASE_PORT = 18600
 REDIS_PORT = BASE_PORT + 999
+BEFORE_BASE_PORT = BASE_PORT + 1000
 TICK_US = 1_000_000 / os.sysconf("SC_CLK_TCK")
 LOAD = ["-h", "127.0.0.1", "-c", "50", "-d", "200", "-r"]
 # Different keys of strings, and different fields and members: redis-benchmark puts all of them into one hash and one set.
@@ -24,6 +26,13 @@ KEYS, PARTS = 1_000_000, 1_000
 STRINGS, TYPES = ("set", "get"), ("incr", "hset", "sadd")
 # What an answer to a write promises: the durability of the bucket, and the appendfsync of Redis that comes next to it.
 PROMISES = {"periodic": "everysec", "group": "always"}
+# Nodes, and workers of each.
+SHAPES = {"1 worker": (1, 1), "2 workers": (1, 2), "3 nodes": (3, 1)}
+# Requests of a row, by the length of its pipeline.
+REQUESTS = {1: 50_000, 16: 300_000}
+WARM_UP = 100_000
+# Two programs take turns this often within a row, since the speed of a machine changes within seconds.
+SLICES = 5
 
 
 class Server:
@@ -83,11 +92,11 @@ def redis(fsync):
     return Server([*command.split(), "--save", ""], REDIS_PORT)
 
 
-def kvasir(program, nodes, workers, durability, settings=()):
-    command = f"{program} dev --nodes {nodes} --base-port {BASE_PORT} --keep FOLDER --set workers.count={workers}"
-    server = Server([*command.split(), *(f"--set={setting}" for setting in settings)], BASE_PORT + 300)
+def kvasir(program, nodes, workers, durability, settings=(), base_port=BASE_PORT):
+    command = f"{program} dev --nodes {nodes} --base-port {base_port} --keep FOLDER --set workers.count={workers}"
+    server = Server([*command.split(), *(f"--set={setting}" for setting in settings)], base_port + 300)
     with_settings = urllib.request.Request(
-        f"http://127.0.0.1:{BASE_PORT}/v1/buckets/redis-0",
+        f"http://127.0.0.1:{base_port}/v1/buckets/redis-0",
         json.dumps({"durability": durability}).encode(),
         method="PUT",
     )
@@ -122,32 +131,20 @@ def large_hash(server):
         return fields / (time.monotonic() - began), max(server.memory_mib())
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--kvasir", required=True, help="the program")
-    parser.add_argument("--turns", type=int, default=3)
-    parser.add_argument("--types", action="store_true", help="counters, hashes and sets instead of strings")
-    wish = parser.parse_args()
-    tests, promises = (TYPES, {"periodic": "everysec"}) if wish.types else (STRINGS, PROMISES)
+def beside_redis(program, turns, tests, promises):
     rows, large = {}, {}
-    for _ in range(wish.turns):
+    for _ in range(turns):
         for durability, fsync in promises.items():
-            systems = {
-                "Redis": lambda fsync=fsync: redis(fsync),
-                "1 worker": lambda held=durability: kvasir(wish.kvasir, 1, 1, held),
-                "2 workers": lambda held=durability: kvasir(wish.kvasir, 1, 2, held),
-                "3 nodes": lambda held=durability: kvasir(wish.kvasir, 3, 1, held),
-            }
-            for system, start in systems.items():
-                with start() as server:
-                    ask(server, tests[0], 16, 100_000)
-                    for pipeline, requests in ((1, 50_000), (16, 300_000)):
+            for system, shape in {"Redis": None, **SHAPES}.items():
+                with kvasir(program, *shape, durability) if shape else redis(fsync) as server:
+                    ask(server, tests[0], 16, WARM_UP)
+                    for pipeline, requests in REQUESTS.items():
                         for test in tests:
                             row = f"{test.upper()}, pipeline {pipeline}, `{durability}` beside `{fsync}`"
                             rows.setdefault(row, {}).setdefault(system, []).append(
                                 ask(server, test, pipeline, requests)
                             )
-                    if wish.types:
+                    if tests == TYPES:
                         large.setdefault(system, []).append(large_hash(server))
     print("| row | Redis, op/s | 1 worker | 2 workers | 3 nodes | p99 ms | µs of processor for a request |")
     print("|---|---:|---:|---:|---:|---|---|")
@@ -161,6 +158,56 @@ def main():
     for system, turns in large.items():
         rate, memory = (statistics.median(column) for column in zip(*turns))
         print(f"{system}: a hash of 10,000 fields at {rate:,.0f} fields/s, {memory:,.0f} MiB held at most")
+
+
+def times_as_fast(new, old, test, pipeline, requests, turn):
+    """The rate of one server by that of another, both asked for the same requests in slices."""
+    seconds = {new: 0.0, old: 0.0}
+    share = requests // SLICES
+    for number in range(SLICES):
+        # Whoever comes second meets what the first still does in the background.
+        for server in (new, old) if (turn + number) % 2 else (old, new):
+            seconds[server] += share / ask(server, test, pipeline, share)[0]
+    return seconds[old] / seconds[new]
+
+
+def beside_before(program, before, turns, tests, promises):
+    rows = {}
+    for turn in range(turns):
+        for durability in promises:
+            for system, shape in SHAPES.items():
+                with (
+                    kvasir(program, *shape, durability) as new,
+                    kvasir(before, *shape, durability, base_port=BEFORE_BASE_PORT) as old,
+                ):
+                    times_as_fast(new, old, tests[0], 16, WARM_UP, turn)
+                    for pipeline, requests in REQUESTS.items():
+                        for test in tests:
+                            row = f"{test.upper()}, pipeline {pipeline}, `{durability}`"
+                            rows.setdefault(row, {}).setdefault(system, []).append(
+                                times_as_fast(new, old, test, pipeline, requests, turn)
+                            )
+    print(f"| op/s, times those before | {' | '.join(SHAPES)} |")
+    print("|---" * (1 + len(SHAPES)) + "|")
+    for row, systems in rows.items():
+        cells = [f"{statistics.median(each):.2f} ({min(each):.2f} to {max(each):.2f})" for each in systems.values()]
+        print(f"| {row} | {' | '.join(cells)} |")
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--kvasir", required=True, help="the program")
+    parser.add_argument("--before", metavar="FILE", help="another program of Kvasir, to compare with instead of Redis")
+    parser.add_argument("--turns", type=int, default=3)
+    parser.add_argument("--types", action="store_true", help="counters, hashes and sets instead of strings")
+    wish = parser.parse_args()
+    if wish.before and not shutil.which(wish.before):
+        parser.error(f"--before: {wish.before} is no program; name the file of a kvasir that has the Redis port")
+    tests, promises = (TYPES, {"periodic": "everysec"}) if wish.types else (STRINGS, PROMISES)
+    if wish.before:
+        beside_before(wish.kvasir, wish.before, wish.turns, tests, promises)
+    else:
+        beside_redis(wish.kvasir, wish.turns, tests, promises)
 
 
 if __name__ == "__main__":
