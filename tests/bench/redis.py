@@ -155,8 +155,8 @@ def beside_redis(program, turns, tests, promises):
         waits = ", ".join(f"{wait:.1f}" for _, wait, _ in median.values())
         spent = ", ".join(f"{spent:.1f}" for _, _, spent in median.values())
         print(f"| {row} | {peer:,.0f} | {' | '.join(rates)} | {waits} | {spent} |")
-    for system, turns in large.items():
-        rate, memory = (statistics.median(column) for column in zip(*turns))
+    for system, figures in large.items():
+        rate, memory = (statistics.median(column) for column in zip(*figures))
         print(f"{system}: a hash of 10,000 fields at {rate:,.0f} fields/s, {memory:,.0f} MiB held at most")
 
 
