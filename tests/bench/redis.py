@@ -5,6 +5,7 @@ With --before, another program of Kvasir takes the place of Redis.
 """
 
 import argparse
+import contextlib
 import json
 import os
 import shutil
@@ -55,10 +56,13 @@ class Server:
             except OSError:
                 pass
             time.sleep(0.1)
-        raise SystemExit(f"nothing answers at port {self.port}")
+        # `with` ends only what it has entered.
+        self.__exit__()
+        raise SystemExit(f"{self.process.args[0]} does not answer Redis clients at port {self.port}")
 
     def __exit__(self, *_):
-        os.killpg(self.process.pid, signal.SIGTERM)
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.process.pid, signal.SIGTERM)
         try:
             self.process.wait(20)
         except subprocess.TimeoutExpired:
