@@ -4,19 +4,20 @@
 //! and disjoint, and holds older versions than the levels above it. A table that left the set keeps
 //! its file until the last reader lets go of it; then the file is removed on the compaction lane.
 
+mod lookup;
+
 use crate::disk::Disk;
 use crate::error::{Damage, IoFailure, OpenError, ReadError};
-use crate::key::TableKey;
 use crate::maintenance::{Lane, Maintenance};
 use crate::manifest::{Named, table_path};
 use crate::memtable::Version;
 use crate::merge::{Item, Run};
 use crate::obsolete::ObsoleteTables;
-use crate::options::{LEVELS, READ_AHEAD_BYTES, StoreOptions};
+use crate::options::{READ_AHEAD_BYTES, StoreOptions};
 use crate::spans::{Span, Spans};
 use crate::table::{
-    Absence, Cursor, LevelCursor, Lookup, Probe, ReadMode, Table, TableContext, TableError,
-    TableId, TableMeta, TableOptions, head_of,
+    Cursor, LevelCursor, ReadMode, SharedFilter, Table, TableContext, TableError, TableId,
+    TableMeta, TableOptions, head_of,
 };
 use std::collections::BTreeSet;
 use std::io;
@@ -39,6 +40,8 @@ pub(crate) struct Tables {
     dir: PathBuf,
     context: TableContext,
     writer: TableOptions,
+    /// The most flushes that level 0 gathers before it is merged.
+    level0_most: usize,
 }
 
 /// A table in use.
@@ -46,6 +49,8 @@ pub(crate) struct TableFile {
     table: Arc<Table>,
     /// Range drops up to this number have been carried out in it.
     swept: u64,
+    /// Holds all its keys, and those of tables flushed before and after it.
+    shared: Option<Arc<SharedFilter>>,
     /// Behind `table`, so that the file is closed by the time it is removed.
     name: Name,
 }
@@ -62,9 +67,17 @@ struct Name {
 #[derive(Default)]
 pub(crate) struct Levels {
     levels: Vec<Vec<Arc<TableFile>>>,
-    /// For each table the head of its largest key, side by side: finds the one table of a sorted level
-    /// that may hold a key without touching the others.
-    lasts: Vec<Vec<u64>>,
+    /// The levels under level 0 that have tables: the depth, and for each table the head of its largest key, side by
+    /// side. That finds the one table that may hold a key without touching the others.
+    sorted: Vec<(usize, Vec<u64>)>,
+    /// Level 0 once more, cut where the shared filter changes.
+    groups: Vec<Group>,
+}
+
+/// Neighbours in level 0 that share a filter, or have none to share.
+struct Group {
+    shared: Option<Arc<SharedFilter>>,
+    files: Vec<Arc<TableFile>>,
 }
 
 impl Tables {
@@ -82,7 +95,8 @@ impl Tables {
             ..TableOptions::default()
         };
         let obsolete_tables = Arc::new(ObsoleteTables::new(disk.clone(), dir.clone()));
-        Self { disk, maintenance, obsolete_tables, dir, context, writer }
+        let level0_most = options.level0_most();
+        Self { disk, maintenance, obsolete_tables, dir, context, writer, level0_most }
     }
 
     /// How tables of a level are built. Those of level 0 get a longer filter: a lookup may pass many
@@ -104,6 +118,16 @@ impl Tables {
         bytes: u64,
         swept: u64,
     ) -> Result<Arc<TableFile>, TableError> {
+        self.open_sharing(id, bytes, swept, None)
+    }
+
+    fn open_sharing(
+        &self,
+        id: u64,
+        bytes: u64,
+        swept: u64,
+        shared: Option<Arc<SharedFilter>>,
+    ) -> Result<Arc<TableFile>, TableError> {
         let path = table_path(&self.dir, id);
         let damaged = |detail: String| Damage { path: path.clone(), offset: 0, detail };
         let file = self.disk.open_read(&path).map_err(|error| match error.kind() {
@@ -118,7 +142,7 @@ impl Tables {
         }
         let table = Arc::new(Table::open(TableId(id), &path, file, &self.context)?);
         let name = Name::new(path, &self.obsolete_tables, &self.maintenance);
-        Ok(Arc::new(TableFile { table, swept, name }))
+        Ok(Arc::new(TableFile { table, swept, shared, name }))
     }
 
     /// Opens tables just written, in which range drops up to `swept` were carried out.
@@ -128,6 +152,26 @@ impl Tables {
         swept: u64,
     ) -> Result<Vec<Arc<TableFile>>, TableError> {
         metas.iter().map(|meta| self.open(meta.id.0, meta.bytes, swept)).collect()
+    }
+
+    /// As [`open_all`](Self::open_all), for the tables of a flush onto `levels`, with the filter hashes of all their keys.
+    /// They share a filter with the flush before them while that has room.
+    pub(crate) fn open_flushed(
+        &self,
+        metas: &[TableMeta],
+        swept: u64,
+        hashes: &[u64],
+        levels: &Levels,
+    ) -> Result<Vec<Arc<TableFile>>, TableError> {
+        let newest = levels.groups.first().and_then(|group| group.shared.clone());
+        let shared = newest.filter(|shared| shared.add(hashes)).or_else(|| {
+            let keys = hashes.len().saturating_mul(self.level0_most);
+            let fresh = SharedFilter::new(keys, &self.context.resident)?;
+            fresh.add(hashes).then(|| Arc::new(fresh))
+        });
+        let open =
+            |meta: &TableMeta| self.open_sharing(meta.id.0, meta.bytes, swept, shared.clone());
+        metas.iter().map(open).collect()
     }
 }
 
@@ -153,6 +197,7 @@ impl TableFile {
         Arc::new(TableFile {
             table: Arc::new(self.table.with_gaps()),
             swept: self.swept,
+            shared: self.shared.clone(),
             name: Name::new(
                 self.name.path.clone(),
                 &self.name.obsolete_tables,
@@ -238,8 +283,16 @@ impl Levels {
 
     fn of(levels: Vec<Vec<Arc<TableFile>>>) -> Self {
         let last = |file: &Arc<TableFile>| head_of(&file.meta().last);
-        let lasts = levels.iter().map(|level| level.iter().map(last).collect()).collect();
-        Self { levels, lasts }
+        let in_use = levels.iter().enumerate().skip(1).filter(|(_, level)| !level.is_empty());
+        let sorted =
+            in_use.map(|(depth, level)| (depth, level.iter().map(last).collect())).collect();
+        let shared = |file: &TableFile| file.shared.as_ref().map(Arc::as_ptr);
+        let level0 = levels.first().map_or(&[][..], Vec::as_slice);
+        let groups = level0
+            .chunk_by(|a, b| shared(a) == shared(b))
+            .map(|files| Group { shared: files[0].shared.clone(), files: files.to_vec() })
+            .collect();
+        Self { levels, sorted, groups }
     }
 
     /// Opens what a manifest names and can be opened; the rest, with why not.
@@ -260,37 +313,6 @@ impl Levels {
             levels.push(sound);
         }
         Ok((Self::of(levels), bad))
-    }
-
-    /// The newest version of a key in tables, `None` if finding it needs the disk. Version 0
-    /// without a value: no table has it.
-    pub(crate) fn get(&self, key: &TableKey, mode: ReadMode) -> Result<Option<Version>, ReadError> {
-        let probe = Probe::new(key.as_bytes());
-        let candidates = self.candidates(&probe, key);
-        let mut filtered = 0;
-        let found = find(&candidates, &probe, mode, &mut filtered);
-        if let Some(file) = candidates.iter().copied().flatten().next().filter(|_| filtered > 0) {
-            // One count for all of them: most lookups end at filters.
-            file.table.count_filtered(filtered);
-        }
-        found
-    }
-
-    /// By level the tables that may hold a key, their filters on the way into the processor's cache.
-    #[inline]
-    fn candidates(&self, probe: &Probe<'_>, key: &TableKey) -> [&[Arc<TableFile>]; LEVELS] {
-        let mut candidates: [&[Arc<TableFile>]; LEVELS] = [&[]; LEVELS];
-        let mut touched = 0;
-        let levels = self.levels.iter().zip(&self.lasts).enumerate();
-        for (slot, (depth, (level, lasts))) in candidates.iter_mut().zip(levels) {
-            if level.is_empty() {
-                continue;
-            }
-            *slot = if depth == 0 { level } else { holder(level, lasts, key.as_bytes()) };
-            touched = slot.iter().fold(touched, |sum, file| sum ^ file.table.touch(probe));
-        }
-        std::hint::black_box(touched);
-        candidates
     }
 
     /// Runs that together hold every version in tables of the keys in `[from, to)`: one for each table
@@ -474,40 +496,4 @@ impl Levels {
     pub(crate) fn bytes(&self) -> u64 {
         self.all().map(|file| file.meta().bytes).sum()
     }
-}
-
-/// The newest version of a key in tables of which the first to have it is right. `filtered` gets how many
-/// were ruled out by their filters in memory.
-#[inline]
-fn find(
-    candidates: &[&[Arc<TableFile>]],
-    probe: &Probe<'_>,
-    mode: ReadMode,
-    filtered: &mut u64,
-) -> Result<Option<Version>, ReadError> {
-    for file in candidates.iter().copied().flatten() {
-        if let Some(why) = file.table.excludes(probe) {
-            *filtered += u64::from(why == Absence::Filter);
-            continue;
-        }
-        match file.table.find(probe, u64::MAX, mode)? {
-            Lookup::Found { seq, value } => {
-                return Ok(Some(Version { sequence: seq, value }));
-            }
-            Lookup::NeedsDisk => return Ok(None),
-            Lookup::Absent(_) => {}
-        }
-    }
-    Ok(Some(Version { sequence: 0, value: None }))
-}
-
-/// The one table of a sorted level that may hold a key.
-fn holder<'a>(level: &'a [Arc<TableFile>], lasts: &[u64], key: &[u8]) -> &'a [Arc<TableFile>] {
-    let head = head_of(key);
-    let mut at = lasts.partition_point(|last| *last < head);
-    // Where heads are equal the keys decide.
-    while lasts.get(at) == Some(&head) && level[at].meta().last.as_ref() < key {
-        at += 1;
-    }
-    level.get(at..=at).unwrap_or_default()
 }

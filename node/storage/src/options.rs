@@ -93,6 +93,12 @@ impl StoreOptions {
         }
     }
 
+    /// Tables in level 0 at which they are merged down whatever they meet. The other half of `level0_stop` is for the
+    /// flushes that come during the merge.
+    pub(crate) fn level0_most(&self) -> usize {
+        self.level0_stop / 2
+    }
+
     /// A bound on the memory that the engine holds, which these options set: the block cache, resident
     /// indexes and filters, the active and the frozen memtables (the last may pass its size by the
     /// updates under way), the log buffer twice (one is filled while the other is written), what reads

@@ -49,8 +49,7 @@ impl From<&StoreOptions> for Limits {
     fn from(options: &StoreOptions) -> Self {
         Limits {
             level0_tables: options.level0_tables,
-            // The other half is for the flushes that come during the merge.
-            level0_most: options.level0_stop / 2,
+            level0_most: options.level0_most(),
             base_bytes: options.level1_bytes,
             ratio: options.level_ratio,
             table_bytes: options.table_bytes,

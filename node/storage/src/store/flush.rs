@@ -11,7 +11,7 @@ use crate::levels::TableFile;
 use crate::maintenance::Lane;
 use crate::manifest::{self, Manifest};
 use crate::memtable::{Frozen, Memtable};
-use crate::table::TableError;
+use crate::table::{TableError, filter_hash};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
@@ -223,11 +223,16 @@ impl Engine {
         };
         let newest = frozen.memtable.as_of(u64::MAX, bytes::Bytes::new());
         let newest = newest.filter(|(key, version)| drops.at(key) <= version.sequence);
+        let mut hashes = Vec::new();
+        let newest = newest.inspect(|(key, _)| hashes.push(filter_hash(key)));
         let breathe = || self.breathe(Lane::Flush);
         let metas =
             self.output(0, &breathe).write(&mut newest.peekable(), written).map_err(as_io)?;
         self.figures.flush_bytes.add(metas.iter().map(|meta| meta.bytes).sum());
-        let files = self.tables.open_all(&metas, drops.highest()).map_err(as_io)?;
+        let files = {
+            let levels = self.state.load().levels.clone();
+            self.tables.open_flushed(&metas, drops.highest(), &hashes, &levels).map_err(as_io)?
+        };
         let checkpoint = lock(&frozen.checkpoint);
         manifest::write_sidecar(&*self.disk, &self.tables_dir, sidecar, &checkpoint)?;
         drop(checkpoint);

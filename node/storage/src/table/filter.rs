@@ -50,6 +50,12 @@ pub(crate) fn block_of(hash: u64, blocks: u64) -> u64 {
     ((hash >> 32) * blocks) >> 32
 }
 
+/// The bit of a hash in each word of its block.
+#[inline]
+pub(super) fn bits_of(hash: u64) -> [u32; 8] {
+    SALTS.map(|salt| 1 << ((hash as u32).wrapping_mul(salt) >> 27))
+}
+
 /// Whether the filter block at the start of `block` may hold the hash. A short slice answers `true`.
 #[inline]
 pub(crate) fn may_hold(block: &[u8], hash: u64) -> bool {
@@ -61,11 +67,8 @@ pub(crate) fn may_hold(block: &[u8], hash: u64) -> bool {
 #[inline]
 fn holds(line: &[u8; BLOCK_BYTES], hash: u64) -> bool {
     let (words, _) = line.as_chunks::<4>();
-    let missing = SALTS.iter().zip(words).fold(0, |missing, (salt, word)| {
-        let bit = (hash as u32).wrapping_mul(*salt) >> 27;
-        missing | (!u32::from_le_bytes(*word) & (1 << bit))
-    });
-    missing == 0
+    let words = words.iter().zip(bits_of(hash));
+    words.fold(0, |missing, (word, bit)| missing | (!u32::from_le_bytes(*word) & bit)) == 0
 }
 
 /// A filter block in memory, so placed that it lies in one cache line.

@@ -26,6 +26,7 @@ mod open;
 mod places;
 mod reader;
 mod scrub;
+mod shared_filter;
 #[cfg(test)]
 mod tests;
 mod varint;
@@ -36,11 +37,13 @@ pub use codec::Compression;
 pub use cursor::{Cursor, TableCursor};
 pub use error::TableError;
 pub use filter::DEFAULT_BITS_PER_KEY;
+pub(crate) use filter::filter_hash;
 pub use index::ResidentBudget;
 pub use level::LevelCursor;
 pub use lookup::{Absence, Lookup, Probe, ReadMode, TableContext, TableCounters, TableStats};
 pub use reader::Table;
 pub use scrub::ScrubReport;
+pub(crate) use shared_filter::SharedFilter;
 pub use writer::{TableOptions, TableWriter};
 
 use bytes::Bytes;

@@ -131,6 +131,39 @@ fn a_missing_key_costs_no_table_read_and_a_second_get_no_block() {
 }
 
 #[test]
+fn flushes_share_a_filter_that_hides_no_key() {
+    // The tables' own filters are poor, so that it shows whether they are asked.
+    let options =
+        StoreOptions { filter_bits_per_key: 1, level0_tables: 15, ..StoreOptions::new(DIR) };
+    let flush = |rig: &Rig, numbers: std::ops::Range<u64>| {
+        numbers.for_each(|number| rig.put(number, &value(number)).unwrap());
+        rig.flush();
+    };
+    let reads_in_vain = |rig: &Rig| {
+        let before = rig.store.stats().table_reads;
+        (10_000..12_000).for_each(|number| assert_eq!(rig.get(number).unwrap(), None));
+        rig.store.stats().table_reads - before
+    };
+    let rig = Rig::new(options.clone());
+    (0..6).for_each(|turn| flush(&rig, turn * 100..(turn + 1) * 100));
+    assert!(reads_in_vain(&rig) < 10);
+
+    // Tables from before a start share nothing; then comes a small filter, and one for what has no room in that.
+    rig.settle(rig.store.close()).unwrap();
+    let rig = Rig::open(rig.disk.clone(), options).unwrap();
+    assert!(reads_in_vain(&rig) > 100);
+    flush(&rig, 600..602);
+    flush(&rig, 602..700);
+    rig.erase(0).unwrap();
+    rig.erase(600).unwrap();
+    flush(&rig, 700..800);
+    for number in 0..800 {
+        let stored = (number % 600 != 0).then(|| Bytes::from(value(number)));
+        assert_eq!(rig.get(number).unwrap(), stored, "key {number}");
+    }
+}
+
+#[test]
 fn a_memtable_is_flushed_when_it_is_old() {
     let rig = Rig::new(StoreOptions { flush_age_ms: 1_000, ..tiny() });
     rig.store.tick(50);
