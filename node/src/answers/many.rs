@@ -1,11 +1,13 @@
 //! Answers about several keys in one frame: all of them by the document that both sides have in force, or none.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use bytes::Bytes;
 use kvasir_core::ring::Durability;
 use kvasir_storage::key::TableKey;
 
 use super::{Handler, Sent, not_formed, set_of};
-use crate::peer::{Many, Refusal, Reply, Told};
+use crate::peer::{Many, Offer, Refusal, Reply, Told};
 use crate::replica::{Hashing, Pass, local};
 
 impl Handler {
@@ -36,20 +38,47 @@ impl Handler {
         hash: Hashing<'_>,
     ) -> Result<Reply, Refusal> {
         let (keys, _pass) = self.enter_many(keys)?;
+        self.read_digests(&keys, vec![None; keys.len()], hash).await
+    }
+
+    /// Reads the keys whose digests are not `known`.
+    async fn read_digests(
+        &self,
+        keys: &[TableKey],
+        mut known: Vec<Option<[u8; 16]>>,
+        hash: Hashing<'_>,
+    ) -> Result<Reply, Refusal> {
         let replica = &self.coordinate.replica;
-        replica.store().prefetch(keys.iter());
-        let reading: Vec<_> = keys.iter().map(|key| replica.store().get(key)).collect();
-        let mut digests = Vec::with_capacity(keys.len());
-        for (key, read) in keys.iter().zip(reading) {
-            digests.push(replica.digest(key, read.await, hash)?);
+        let unknown = keys.iter().enumerate().filter(|(at, _)| known[*at].is_none());
+        replica.store().prefetch(unknown.clone().map(|(_, key)| key));
+        let reading: Vec<_> = unknown.map(|(at, key)| (at, replica.store().get(key))).collect();
+        for (at, read) in reading {
+            known[at] = replica.digest(&keys[at], read.await, hash)?;
         }
-        Ok(Reply::Digests(digests))
+        Ok(Reply::Digests(known))
     }
 
     /// The same by the keyed hash, whose key is the same in every document of a cluster.
     pub(super) async fn keyed_digests(&self, keys: &Many<()>) -> Result<Reply, Refusal> {
         let formed = self.coordinate.views.load().formed.clone().ok_or_else(not_formed)?;
         self.digests(keys, Hashing::Keyed(&formed.tree_key)).await
+    }
+
+    /// The same without reading the keys whose leaves are those that were offered.
+    pub(super) async fn digests_by_leaves(
+        &self,
+        offers: &Many<Option<Offer>>,
+    ) -> Result<Reply, Refusal> {
+        let formed = self.coordinate.views.load().formed.clone().ok_or_else(not_formed)?;
+        let (keys, _pass) = self.enter_many(offers)?;
+        let replica = &self.coordinate.replica;
+        let same = |((_, offer), own): (&(Bytes, Option<Offer>), _)| {
+            offer.filter(|offer| Some(offer.leaf) == own).map(|offer| offer.digest)
+        };
+        let known: Vec<_> =
+            offers.keys.iter().zip(replica.tree_leaves(keys.iter())).map(same).collect();
+        replica.trees().spared.fetch_add(known.iter().flatten().count() as u64, Relaxed);
+        self.read_digests(&keys, known, Hashing::Keyed(&formed.tree_key)).await
     }
 
     /// Merges a set into the record of each key, and answers once all of them are as durable as was asked.

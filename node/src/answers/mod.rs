@@ -136,6 +136,7 @@ impl Handler {
             Request::MoveReport => self.report_moves(),
             Request::ReadDigests(keys) => Box::pin(self.digests(&keys, Hashing::Sha256)).await,
             Request::ReadKeyedDigests(keys) => Box::pin(self.keyed_digests(&keys)).await,
+            Request::ReadByLeaves(offers) => Box::pin(self.digests_by_leaves(&offers)).await,
             Request::ApplyAll { sets, durability } => {
                 Box::pin(self.apply_all(sent, &sets, durability)).await
             }

@@ -9,7 +9,7 @@ use kvasir_core::ring::{
     BucketSettings, Document, Member, MemberState, NewCluster, Sealed, TokenSecret,
 };
 use kvasir_core::version::{Actor, Context, Minter, Sibling, Stamp};
-use kvasir_storage::{MemoryDisk, NoObserver, Store, StoreOptions, Threads};
+use kvasir_storage::{MemoryDisk, NoObserver, Observer, Store, StoreOptions, Threads};
 use tokio::task::LocalSet;
 
 use super::*;
@@ -65,10 +65,10 @@ pub(super) fn document_of(replication: &[(&str, u32)]) -> Document {
     Document::first(new).expect("machines enough").0
 }
 
-fn store(dir: &str) -> Arc<Store> {
+fn store(dir: &str, observer: Arc<dyn Observer>) -> Arc<Store> {
     let threads = Arc::new(Threads::start(1).unwrap());
     let disk = Arc::new(MemoryDisk::new());
-    Store::open(StoreOptions::new(dir), disk, threads, Arc::new(NoObserver)).unwrap()
+    Store::open(StoreOptions::new(dir), disk, threads, observer).unwrap()
 }
 
 /// Node 1 at generation [`NOW`], which can reach nobody.
@@ -78,14 +78,16 @@ fn forwarder() -> Handler {
 
 /// A node at generation [`NOW`] that has heard of no other.
 pub(super) fn node(number: u8, document: Document, net: &MemoryNet) -> Handler {
-    let parts = (store("store"), Arc::new(Trees::off()));
+    let trees = Arc::new(Trees::new(true, 16, Some([1; 32]), Planted::default()));
+    let parts = (store("store", trees.clone()), trees);
     let minter = Arc::new(Minter::new(number.into()));
     let replica = Arc::new(Replica::new(parts, minter, Arc::new(Still), Planted::default()));
     replica.generation().reached(NOW);
     let formed = Some(Arc::new(Formed::new(Sealed::new(document))));
     let view = View { formed, generation: NOW, ..View::blank(id(number), "here") };
     let cap = Cap { max_bytes: 1_000 };
-    let standins = StandIns::new(store("standins"), Arc::clone(&replica), cap, cap);
+    let standins =
+        StandIns::new(store("standins", Arc::new(NoObserver)), Arc::clone(&replica), cap, cap);
     let net = net.host(&format!("n{number}"));
     let me = Me::new(Hello::blank(id(number), 1, 1));
     let peers = Peers::new(net, me, PoolLimits::default(), Arc::new(PeerStats::default()), 1);

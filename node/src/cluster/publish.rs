@@ -9,7 +9,7 @@ use kvasir_core::reclaim::Report;
 use super::control::Control;
 use super::fitness::{unfit, unfit_for_all};
 use super::unfit::Unfit;
-use super::versions::{speaks_0_2, speaks_0_3, speaks_0_4, speaks_0_5};
+use super::versions::{speaks_0_2, speaks_0_3, speaks_0_4, speaks_0_5, speaks_0_6};
 use crate::replica::{Member, View};
 
 /// Hands the present member list and document to the workers.
@@ -22,6 +22,7 @@ pub(super) fn publish(control: &Control) {
         let peer_address = profile.addresses.peer.clone();
         let (several, parts) = (speaks_0_2(&profile.version), speaks_0_3(&profile.version));
         let keyed_digests = speaks_0_5(&profile.version);
+        let tree_leaves = speaks_0_6(&profile.version);
         let (lists_all, process) = (speaks_0_4(&profile.version), (profile.boot, profile.nonce));
         let member = Member {
             peer_address,
@@ -31,6 +32,7 @@ pub(super) fn publish(control: &Control) {
             parts,
             lists_all,
             keyed_digests,
+            tree_leaves,
             report,
             process,
         };

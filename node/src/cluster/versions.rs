@@ -20,6 +20,11 @@ pub(super) fn speaks_0_5(version: &str) -> bool {
     is_from(version, 5)
 }
 
+/// Whether it knows what 0.6 brought: reads that compare the leaves of the hash trees.
+pub(super) fn speaks_0_6(version: &str) -> bool {
+    is_from(version, 6)
+}
+
 fn is_from(version: &str, minor: u32) -> bool {
     let mut numbers = version.split('.').map(|part| part.parse::<u32>().unwrap_or(0));
     (numbers.next(), numbers.next()) >= (Some(0), Some(minor))
@@ -32,19 +37,20 @@ mod tests {
     #[test]
     fn what_a_version_brought_is_known_from_then_on() {
         for (version, knows) in [
-            ("0.1.0", [false; 4]),
-            ("0.1.9+disk-full", [false; 4]),
-            ("", [false; 4]),
-            ("0.2.0", [true, false, false, false]),
-            ("0.3.0+disk-full", [true, true, false, false]),
-            ("0.4.0", [true, true, true, false]),
-            ("0.5.0", [true; 4]),
-            ("1.0.0", [true; 4]),
+            ("0.1.0", [false; 5]),
+            ("0.1.9+disk-full", [false; 5]),
+            ("", [false; 5]),
+            ("0.2.0", [true, false, false, false, false]),
+            ("0.3.0+disk-full", [true, true, false, false, false]),
+            ("0.4.0", [true, true, true, false, false]),
+            ("0.5.0", [true, true, true, true, false]),
+            ("0.6.0", [true; 5]),
+            ("1.0.0", [true; 5]),
         ] {
-            let told =
-                [speaks_0_2, speaks_0_3, speaks_0_4, speaks_0_5].map(|speaks| speaks(version));
+            let told = [speaks_0_2, speaks_0_3, speaks_0_4, speaks_0_5, speaks_0_6]
+                .map(|speaks| speaks(version));
             assert_eq!(told, knows, "{version}");
         }
-        assert!(speaks_0_5(env!("CARGO_PKG_VERSION")));
+        assert!(speaks_0_6(env!("CARGO_PKG_VERSION")));
     }
 }

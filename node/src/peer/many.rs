@@ -23,6 +23,15 @@ pub struct Many<T> {
     pub keys: Vec<(Bytes, T)>,
 }
 
+/// What the owner that asks holds under a key, and the leaf of its hash tree that has just that.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Offer {
+    /// Of the key and its neighbours.
+    pub leaf: u64,
+    /// Of the set, by the keyed hash.
+    pub digest: [u8; 16],
+}
+
 impl<T> Many<T> {
     pub(super) fn check(&self) -> Result<(), BodyError> {
         bounded("bucket", &self.bucket, BUCKET_MAX_BYTES)?;

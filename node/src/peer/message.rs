@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::body::{BodyError, bounded, decode, encode};
 use super::frame::Class;
-use super::many::Many;
+use super::many::{Many, Offer};
 use crate::pressure::Work;
 
 /// Something asked of another node.
@@ -120,6 +120,9 @@ pub enum Request {
     Sum(Node),
     /// As [`Request::ReadDigests`], by the keyed hash of the trees instead of SHA-256. From 0.5 on.
     ReadKeyedDigests(Many<()>),
+    /// As [`Request::ReadKeyedDigests`]; but where the leaf of an offer is yours too, answer with its digest and read nothing.
+    /// From 0.6 on.
+    ReadByLeaves(Many<Option<Offer>>),
 }
 
 /// A write for all owners in a data center, sent to one of them. The frame's route and stamp are for all.
@@ -236,7 +239,7 @@ pub enum Reply {
     /// The answer to [`Request::Relay`]: what became of it at each owner that has answered, the one that was
     /// asked too.
     Relayed(Vec<(NodeId, Told)>),
-    /// The answer to [`Request::ReadDigests`] or [`Request::ReadKeyedDigests`], in its order: as [`Reply::Digest`].
+    /// The answer to [`Request::ReadDigests`] and its like, in its order: as [`Reply::Digest`].
     Digests(Vec<Option<[u8; 16]>>),
     /// The answer to [`Request::ApplyAll`], in its order.
     AppliedAll(Vec<Told>),
@@ -378,6 +381,7 @@ impl Request {
             | Self::Relay(_)
             | Self::ReadDigests(_)
             | Self::ReadKeyedDigests(_)
+            | Self::ReadByLeaves(_)
             | Self::ApplyAll { .. }
             | Self::Sum(_)
             | Self::Reclaim(_) => Class::Data,
@@ -405,6 +409,7 @@ impl Request {
             | Self::Scan(_)
             | Self::ReadDigests(_)
             | Self::ReadKeyedDigests(_)
+            | Self::ReadByLeaves(_)
             | Self::ApplyAll { .. }
             | Self::Sum(_)
             | Self::Relay(_) => Some(Work::Replica),
@@ -419,6 +424,7 @@ impl Request {
                 | Self::ReadDigest { .. }
                 | Self::ReadDigests(_)
                 | Self::ReadKeyedDigests(_)
+                | Self::ReadByLeaves(_)
                 | Self::ReadStandIn { .. }
                 | Self::Scan(_)
                 | Self::Sum(_)
@@ -452,6 +458,7 @@ impl Request {
             Self::ApplyAll { .. } => "apply_all",
             Self::Sum(_) => "sum",
             Self::ReadKeyedDigests(_) => "read_keyed_digests",
+            Self::ReadByLeaves(_) => "read_by_leaves",
         }
     }
 
@@ -479,6 +486,7 @@ impl Request {
             Self::Scan(scan) => scan.check()?,
             Self::Relay(relay) => relay.check()?,
             Self::ReadDigests(keys) | Self::ReadKeyedDigests(keys) => keys.check()?,
+            Self::ReadByLeaves(keys) => keys.check()?,
             Self::ApplyAll { sets, .. } => sets.check()?,
             Self::Sum(node) if !node.is_valid() => {
                 let (what, bytes) = ("depth", usize::from(node.depth));
@@ -636,6 +644,7 @@ mod tests {
             Request::Scan(Scan { bucket: Bytes::new(), ..scan(0, NAME_MAX_BYTES + 1, 1) }),
             Request::Sum(Node { depth: BITS_MAX, index: 1 }),
             Request::ReadKeyedDigests(many(MANY_MAX, KEY_MAX_BYTES, ())),
+            Request::ReadByLeaves(many(2, 1, Some(Offer { leaf: u64::MAX, digest: [7; 16] }))),
         ] {
             assert_eq!(Request::decode(&request.encode()), Ok(request));
         }
@@ -695,6 +704,8 @@ mod tests {
             assert!(Request::decode(&Request::ReadKeyedDigests(bad.clone()).encode()).is_err());
             assert!(Request::decode(&Request::ReadDigests(bad).encode()).is_err());
         }
+        let too_many = Request::ReadByLeaves(many(MANY_MAX + 1, 1, None));
+        assert!(Request::decode(&too_many.encode()).is_err());
         let deep = Request::Sum(Node { depth: BITS_MAX + 1, index: 0 });
         assert!(Request::decode(&deep.encode()).is_err());
         let mut body = Reply::Applied.encode();

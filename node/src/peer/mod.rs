@@ -30,7 +30,7 @@ pub use frame::{Class, HEADER_BYTES, Route};
 pub use hello::{Goodbye, Hello, Me};
 pub use link::Answer;
 pub use listener::{Incoming, ListenerLimits, PeerHandler, PeerListener};
-pub use many::{MANY_MAX, Many};
+pub use many::{MANY_MAX, Many, Offer};
 pub use message::{Refusal, Relay, Reply, Request, Scan, Scanned, Told};
 pub use pool::Peers;
 pub use shared::{CallError, PoolLimits};

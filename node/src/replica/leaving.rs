@@ -38,6 +38,11 @@ impl Leaving {
         })
     }
 
+    /// Whether anything under this key may have been agreed on.
+    pub fn names(&self, key: &TableKey) -> bool {
+        self.count.load(Ordering::Acquire) > 0 && self.sets().contains_key(key)
+    }
+
     /// Whether exactly this was agreed on.
     pub fn agreed(&self, key: &TableKey, goes: &Goes) -> bool {
         let sets = self.sets();

@@ -251,7 +251,7 @@ impl Replica {
     }
 
     /// Sets that all owners agreed to erase.
-    pub(super) fn leaving(&self) -> &Leaving {
+    pub(crate) fn leaving(&self) -> &Leaving {
         &self.leaving
     }
 

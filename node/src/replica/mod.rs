@@ -20,6 +20,7 @@ pub mod room;
 pub mod scan;
 pub mod shelves;
 pub mod standins;
+mod tree_leaves;
 pub mod trees;
 pub mod view;
 

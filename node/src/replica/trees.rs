@@ -33,6 +33,8 @@ pub struct Trees {
     pub wrong: AtomicU64,
     /// Chunks that were compared with the data.
     pub checked: AtomicU64,
+    /// Keys that other nodes asked about and that were not read, since their leaves were equal.
+    pub spared: AtomicU64,
 }
 
 /// What a look at one chunk came to.
@@ -72,6 +74,7 @@ impl Trees {
             rebuilt: AtomicU64::new(0),
             wrong: AtomicU64::new(0),
             checked: AtomicU64::new(0),
+            spared: AtomicU64::new(0),
         };
         if !on {
             trees.tree.doubt(Node { depth: 0, index: 0 });

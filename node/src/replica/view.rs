@@ -48,6 +48,8 @@ pub struct Member {
     pub lists_all: bool,
     /// It makes digests by [`Hashing::Keyed`](super::Hashing).
     pub keyed_digests: bool,
+    /// It compares copies by the leaves of the hash trees.
+    pub tree_leaves: bool,
     /// What it told last of its generation, its document and its stand-in copies.
     pub report: Report,
     /// Boot and nonce of the process that carries its id.
@@ -442,6 +444,7 @@ pub(crate) mod tests {
             parts: true,
             lists_all: true,
             keyed_digests: true,
+            tree_leaves: true,
             process: (5, 40),
         };
         let alive = listed(Status::Alive);

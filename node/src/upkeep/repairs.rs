@@ -116,6 +116,7 @@ impl Repairs {
                 rebuilt_chunks: load(&trees.rebuilt),
                 checked_chunks: load(&trees.checked),
                 wrong_leaves: load(&trees.wrong),
+                spared_lookups: load(&trees.spared),
             },
         };
         RepairFigures {

@@ -177,6 +177,9 @@ pub struct TreeStatus {
     pub checked_chunks: u64,
     /// Leaves that were wrong, and mended.
     pub wrong_leaves: u64,
+    /// Keys that it spared a lookup: another owner asked about them, and had the same leaf. From 0.6 on.
+    #[serde(default)]
+    pub spared_lookups: u64,
 }
 
 #[cfg(test)]

@@ -30,6 +30,7 @@
 //!   shared partitions in one question; two bits deeper where they differ, down to leaves or to where one side has
 //!   nothing; there digests of keys; then the sets, the other side's first, the own ones only where the merge is not
 //!   what the other has. Pages of 256 KiB; keys and sets only under the partition's entry, as any data request.
+//! - **Reads** compare single leaves too, to spare the second owner a lookup (`replica/tree_leaves.rs`).
 //! - **Who is next** (`schedule.rs`): a node back after longer than hints last, or while hints were dropped; then
 //!   what `kvasir repair start` or a `repair` operation asks for; then everyone in turn.
 //! - **Pace**: after each step a rest of four times what it took while clients are served; a receiver of sets asks

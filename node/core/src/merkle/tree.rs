@@ -15,7 +15,7 @@ use super::place::{BITS_MAX, BITS_MIN, Node};
 use std::collections::BTreeSet;
 use std::sync::atomic::{
     AtomicBool, AtomicU64, AtomicUsize,
-    Ordering::{AcqRel, Relaxed, Release},
+    Ordering::{AcqRel, Acquire, Relaxed, Release},
 };
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -158,7 +158,7 @@ impl Tree {
     }
 
     fn toggle_at(&self, chunk: usize, leaf: usize, by: u64) {
-        self.chunk(chunk).leaves[leaf].fetch_xor(by, Relaxed);
+        self.chunk(chunk).leaves[leaf].fetch_xor(by, Release);
         self.changed[chunk].store(true, Release);
     }
 
@@ -170,6 +170,21 @@ impl Tree {
         if let Some(chunk) = self.chunks[chunk].get() {
             std::hint::black_box(chunk.leaves[leaf].load(Relaxed));
         }
+    }
+
+    /// Replaces each hash by its leaf, or by none where that is in doubt. Who finds a change in a leaf sees all that was
+    /// done before the change was brought.
+    pub fn leaves(&self, mut hashes: Vec<Option<u64>>) -> Vec<Option<u64>> {
+        // Held throughout: drops and mending change leaves and doubts in one step.
+        let doubts = self.doubts();
+        let leaf = |hash| {
+            let (chunk, leaf) = self.leaf_of(hash);
+            let there = self.chunks[chunk].get();
+            (!doubts.chunks.contains(&(chunk as u32)))
+                .then(|| there.map_or(0, |chunk| chunk.leaves[leaf].load(Acquire)))
+        };
+        hashes.iter_mut().for_each(|hash| *hash = hash.and_then(leaf));
+        hashes
     }
 
     /// The sum of a subtree; one below the leaves counts as its leaf.

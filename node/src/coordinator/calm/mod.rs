@@ -58,6 +58,8 @@ pub(super) struct Place {
     several: bool,
     /// All of them make digests by the keyed hash.
     keyed_digests: bool,
+    /// All of them compare copies by the leaves of the hash trees.
+    tree_leaves: bool,
 }
 
 impl<'a> Calm<'a> {
@@ -115,10 +117,11 @@ impl<'a> Calm<'a> {
         }
         let (version, entry_hash) = ring.version(partition).filter(|_| owns)?;
         let route = Route { partition, version, entry_hash };
-        let (mut several, mut keyed_digests) = (true, true);
+        let (mut several, mut keyed_digests, mut tree_leaves) = (true, true, true);
         for member in others.iter().map(|node| view.members.get(node)) {
             several &= member.is_some_and(|member| member.several);
             keyed_digests &= member.is_some_and(|member| member.keyed_digests);
+            tree_leaves &= member.is_some_and(|member| member.tree_leaves);
         }
         Some(Place {
             key: key.clone(),
@@ -127,6 +130,7 @@ impl<'a> Calm<'a> {
             others,
             several,
             keyed_digests,
+            tree_leaves,
         })
     }
 

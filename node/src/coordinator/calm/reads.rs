@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{Calm, Others, Place};
 use crate::coordinator::hedge::PATIENCE;
 use crate::coordinator::seats::LOOK;
-use crate::peer::{Refusal, Reply, Request, Route};
+use crate::peer::{Offer, Refusal, Reply, Request, Route};
 use crate::replica::{Hashing, Pass};
 
 /// A key of which the copies are compared.
@@ -60,6 +60,15 @@ impl Comparing {
     }
 }
 
+/// The keys of one read.
+#[derive(Clone, Copy)]
+struct Wanted<'a> {
+    keys: &'a [&'a Place],
+    levels: &'a [Level],
+    /// Those of the hash tree before any of the keys was read, where copies are compared by them.
+    leaves: Option<&'a [Option<u64>]>,
+}
+
 /// What the engine finds under a key.
 type Reading = Ticket<Result<Option<Bytes>, ReadError>>;
 
@@ -79,6 +88,12 @@ fn in_order(
     ranked.sort_by_key(|(rank, _)| *rank);
     asked.extend(ranked.iter().take(missing).map(|(_, node)| node));
     ranked.iter().rev().map(|(_, node)| *node).collect()
+}
+
+/// How many other owners have to hold the same for all of the levels; none where there are not so many.
+fn missing(place: &Place, levels: &[Level]) -> Option<usize> {
+    let mut wanted = levels.iter().map(|level| Calm::wanted(place, *level));
+    wanted.try_fold(0, |most, wanted| Some(wanted?.max(most)))?.checked_sub(1)
 }
 
 /// Whom to ask next, and for which keys: so many for each as `count` says, and are left.
@@ -109,31 +124,34 @@ impl Calm<'_> {
         let Some(pass) = self.enter().map(Rc::new) else {
             return (0..keys.len()).for_each(|number| tell(number, None));
         };
-        let store = self.this.replica.store();
+        let replica = &self.this.replica;
+        let by_leaves = keys.iter().any(|place| missing(place, levels) > Some(0))
+            && keys.iter().all(|place| place.tree_leaves)
+            && replica.trees().is_on();
+        let leaves =
+            by_leaves.then(|| replica.tree_leaves(keys.iter().map(|place| &place.table_key)));
+        let batch = Wanted { keys, levels, leaves: leaves.as_deref() };
+        let store = replica.store();
         store.prefetch(keys.iter().map(|place| &place.table_key));
         let mut near: Vec<_> =
             keys.iter().map(|place| store.get(&place.table_key)).enumerate().collect();
         let far: Vec<_> = near.extract_if(.., |(_, read)| !read.is_ready()).collect();
         let tell = RefCell::new(tell);
         if far.is_empty() {
-            return self.read_these(near, pass, (keys, levels), &tell).await;
+            return self.read_these(near, pass, batch, &tell).await;
         }
-        let far = self.read_these(far, pass.clone(), (keys, levels), &tell);
+        let far = self.read_these(far, pass.clone(), batch, &tell);
         // What has to come from the disk keeps no other waiting.
-        Box::pin(join(self.read_these(near, pass, (keys, levels), &tell), far)).await;
+        Box::pin(join(self.read_these(near, pass, batch, &tell), far)).await;
     }
 
     async fn read_these(
         &self,
         reading: Vec<(usize, Reading)>,
         pass: Rc<Pass>,
-        (keys, levels): (&[&Place], &[Level]),
+        Wanted { keys, levels, leaves }: Wanted<'_>,
         tell: &RefCell<impl FnMut(usize, Option<SiblingSet>)>,
     ) {
-        let missing = |place: &Place| {
-            let mut wanted = levels.iter().map(|level| Self::wanted(place, *level));
-            wanted.try_fold(0, |most, wanted| Some(wanted?.max(most)))?.checked_sub(1)
-        };
         let hash = match keys.iter().all(|place| place.keyed_digests) {
             true => Hashing::Keyed(&self.formed.tree_key),
             false => Hashing::Sha256,
@@ -145,7 +163,7 @@ impl Calm<'_> {
             let held = found.as_ref().ok().cloned().flatten();
             let set = self.this.replica.found(&place.table_key, found).ok();
             // What this node could not read is not compared.
-            let missing = missing(place).filter(|_| set.is_some());
+            let missing = missing(place, levels).filter(|_| set.is_some());
             if missing.unwrap_or(0) == 0 {
                 tell.borrow_mut()(number, missing.and(set));
                 continue;
@@ -162,9 +180,24 @@ impl Calm<'_> {
                 others: in_order(&place.others, &class, missing.unwrap_or(0), &mut asked),
             });
         }
+        let offers = leaves.map(|before| self.offers(keys, before, &comparing));
         drop(pass);
-        self.compare(keys, hash, &mut comparing, tell).await;
+        self.compare(keys, (hash, offers.as_deref()), &mut comparing, tell).await;
         comparing.iter_mut().for_each(|one| one.tell(tell));
+    }
+
+    /// For each key that is compared its digest with its leaf, if that is as it was `before` the key was read.
+    fn offers(
+        &self,
+        keys: &[&Place],
+        before: &[Option<u64>],
+        comparing: &[Comparing],
+    ) -> Vec<Option<Offer>> {
+        let read = comparing.iter().map(|one| &keys[one.number].table_key);
+        let offer = |(one, now): (&Comparing, Option<u64>)| {
+            Some(Offer { leaf: now.filter(|_| now == before[one.number])?, digest: one.own? })
+        };
+        comparing.iter().zip(self.this.replica.tree_leaves(read)).map(offer).collect()
     }
 
     /// Asks as many others as it takes for what they hold, and one more where they are slower than usual; all of them when
@@ -172,14 +205,13 @@ impl Calm<'_> {
     async fn compare(
         &self,
         keys: &[&Place],
-        hash: Hashing<'_>,
+        (hash, offers): (Hashing<'_>, Option<&[Option<Offer>]>),
         comparing: &mut [Comparing],
         tell: &RefCell<impl FnMut(usize, Option<SiblingSet>)>,
     ) {
         let ask = |(node, which): (NodeId, Which)| {
-            let places: Vec<&Place> = which.iter().map(|(_, number)| keys[*number]).collect();
             let (this, view, deadline) = (self.this.clone(), self.view.clone(), self.deadline);
-            let (route, request) = self.about(&places, hash);
+            let (route, request) = self.about(keys, &which, hash, offers);
             async move {
                 let said = this.ask(&view, node, (route, &request), deadline).await;
                 (node, digests(said), which)
@@ -234,12 +266,24 @@ impl Calm<'_> {
         }
     }
 
-    /// What another owner is asked about keys.
-    fn about(&self, keys: &[&Place], hash: Hashing<'_>) -> (Option<Route>, Request) {
-        let many = || self.many(keys.iter().map(|place| (place.key.clone(), ())).collect());
-        match (hash, keys) {
+    /// What another owner is asked about some of the keys.
+    fn about(
+        &self,
+        keys: &[&Place],
+        which: &[(usize, usize)],
+        hash: Hashing<'_>,
+        offers: Option<&[Option<Offer>]>,
+    ) -> (Option<Route>, Request) {
+        let key = |number: usize| keys[number].key.clone();
+        if let Some(offers) = offers {
+            let offered = which.iter().map(|&(at, number)| (key(number), offers[at]));
+            return (None, Request::ReadByLeaves(self.many(offered.collect())));
+        }
+        let many = || self.many(which.iter().map(|&(_, number)| (key(number), ())).collect());
+        match (hash, which) {
             (Hashing::Keyed(_), _) => (None, Request::ReadKeyedDigests(many())),
-            (Hashing::Sha256, [one]) => {
+            (Hashing::Sha256, &[(_, number)]) => {
+                let one = keys[number];
                 let (bucket, key) = (self.bucket.clone(), one.key.clone());
                 (Some(one.route), Request::ReadDigest { bucket, key })
             }

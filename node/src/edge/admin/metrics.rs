@@ -159,6 +159,7 @@ impl Page {
             ("repair_tree_rebuilt_chunks_total", "Parts read anew.", tree.rebuilt_chunks),
             ("repair_tree_checked_chunks_total", "Parts compared.", tree.checked_chunks),
             ("repair_tree_wrong_leaves_total", "Wrong leaves mended.", tree.wrong_leaves),
+            ("repair_tree_spared_lookups_total", "Lookups spared by it.", tree.spared_lookups),
         ] {
             self.counter(name, help, value);
         }

@@ -79,6 +79,12 @@ impl Store {
         self.engine.get_cached(key)
     }
 
+    /// Whether the observer was told of every change of a key that was visible when this was called, and none may be lost.
+    /// `false` also while an update of the key waits, and while the store takes no writes.
+    pub fn is_observed(&self, key: &TableKey) -> bool {
+        self.engine.is_observed(key)
+    }
+
     /// Says that these keys are about to be read or updated. Memory then brings what their lookups begin with for
     /// many at once, where each would wait for its own. The disk is not asked.
     pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a TableKey>) {

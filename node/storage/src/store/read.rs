@@ -75,6 +75,16 @@ impl Engine {
         Some(found.map(|version| version.value))
     }
 
+    pub(crate) fn is_observed(&self, key: &TableKey) -> bool {
+        // The turn first: a change that broke off halfway has failed the store by the time that its key is idle.
+        if self.turns.pass(key).is_none() || self.health.check().is_err() {
+            return false;
+        }
+        let state = self.state.load();
+        let lost = state.ranges.lost();
+        lost.is_empty() || lost.at(key.as_bytes()) == 0
+    }
+
     pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a TableKey>) {
         let state = self.state.load();
         keys.for_each(|key| state.active.touch(key.hash()));

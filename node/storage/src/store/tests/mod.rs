@@ -8,6 +8,7 @@ mod fault_sweep;
 mod faults;
 mod giving_way;
 mod model;
+mod observed;
 mod obsolete;
 mod quarantine;
 mod random_crash;

@@ -76,6 +76,8 @@ fn a_bad_block_costs_its_keys_and_no_others_and_the_mark_lasts_until_the_range_i
             rig.disk.flip_bit(&path, byte, bit);
         }
     }
+    let unobserved = (0..COUNT).filter(|number| !rig.store.is_observed(&key(*number)));
+    assert_eq!(unobserved.collect::<BTreeSet<_>>(), gone);
     // Writes there are not applied either: they would build on what is not known.
     let one = *gone.first().unwrap();
     assert!(matches!(rig.put(one, b"x"), Err(WriteError::Read(ReadError::Lost))));
