@@ -3,6 +3,8 @@
 //! A leaf stands for the sets of all keys under it. So where the leaves of two owners are equal, so are their copies of the
 //! key; where they differ, that may be for a neighbour, and the owner that is asked reads its copy after all.
 //!
+//! An owner that reads nothing notices no damage in its tables: that is left to its own reads and to the scrub.
+//!
 //! A change is visible a moment before it is in the tree. Therefore a leaf counts only if its key was idle just before: it
 //! then has every change that anybody could have seen. And it goes with a record that was read only if it was the same before
 //! and after that read.
