@@ -8,11 +8,12 @@ use hyper::Method;
 use kvasir_tests::load::http::Ask;
 use kvasir_tests::process::{Cluster, PATIENCE, run};
 
-/// Values loaded, and bytes of each: 200 MB in all.
-const VALUES: usize = 2_000;
+/// Values loaded, and bytes of each: 400 MB in all.
+const VALUES: usize = 4_000;
 const VALUE_BYTES: usize = 100_000;
-/// Resident memory that a node must stay under.
-const RESIDENT_MAX: u64 = 150 << 20;
+/// Resident memory that a node must stay under. It holds about 100 MiB, and up to 60 more once a comparison of
+/// replicas has read tables: each reader thread has a window on each of them, and the allocator keeps that memory.
+const RESIDENT_MAX: u64 = 200 << 20;
 
 fn path(key: usize) -> String {
     format!("/v1/kv/large/value-{key:05}")
@@ -41,7 +42,9 @@ async fn all(cluster: &Rc<Cluster>, nodes: usize, write: bool) -> u64 {
             let mut largest = 0;
             for key in (task..VALUES).step_by(TASKS) {
                 let node = key % nodes;
-                let mut ask = Ask::new(if write { Method::PUT } else { Method::GET }, path(key));
+                // With memtables this small, writes wait for merges on a slow disk.
+                let path = format!("{}?timeout=15s", path(key));
+                let mut ask = Ask::new(if write { Method::PUT } else { Method::GET }, path);
                 if write {
                     ask.body = value(key);
                 }
@@ -75,9 +78,11 @@ const SMALL: [&str; 3] =
     ["storage.memtable_bytes=4MiB", "storage.cache_bytes=8MiB", "storage.flush_age=2s"];
 
 #[test]
-fn two_hundred_megabytes_through_a_small_memory() {
+fn four_hundred_megabytes_through_a_small_memory() {
     run(async {
-        let cluster = Rc::new(Cluster::formed(3, 3, &SMALL).await);
+        // Else it is chance whether a comparison meets the load, which is when it costs memory.
+        let sets = [&SMALL[..], &["repair.interval=1s"]].concat();
+        let cluster = Rc::new(Cluster::formed(3, 3, &sets).await);
         let start = Instant::now();
         let loading = all(&cluster, 3, true).await;
         let loaded = start.elapsed();
@@ -94,7 +99,7 @@ fn two_hundred_megabytes_through_a_small_memory() {
             let tables = cluster.metric(node, "kvasir_storage_table_bytes").await;
             let hits = cluster.metric(node, "kvasir_storage_memtable_hits_total").await;
             println!("node {node}: {tables} bytes in tables, {hits} lookups answered by memtables");
-            assert!(tables > 150e6, "node {node} keeps {tables} bytes in tables");
+            assert!(tables > 350e6, "node {node} keeps {tables} bytes in tables");
         }
         assert!(loading.max(reading) < RESIDENT_MAX, "{loading} / {reading}");
         assert_eq!(cluster.metric(0, "kvasir_storage_background_errors_total").await, 0.0);
