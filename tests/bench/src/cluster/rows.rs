@@ -93,6 +93,8 @@ pub struct Outcome {
     pub failed_seconds: f64,
     /// Seconds in which requests took more than 0.1 s.
     pub slow_seconds: f64,
+    /// Per cent of the processors' time that the host of a virtual machine kept from it.
+    pub stolen: f64,
 }
 
 impl Line for Outcome {
@@ -114,6 +116,7 @@ impl Line for Outcome {
             self.unsent,
             self.failed_seconds,
             self.slow_seconds,
+            self.stolen,
         ];
         figures.iter().fold(self.row.clone(), |line, figure| format!("{line}\t{figure}"))
     }
@@ -138,7 +141,8 @@ impl Line for Outcome {
             unsent,
             f,
             s,
-        ] = <[f64; 15]>::try_from(figures).ok()?;
+            stolen,
+        ] = <[f64; 16]>::try_from(figures).ok()?;
         Some(Self {
             row,
             rate,
@@ -154,6 +158,7 @@ impl Line for Outcome {
             unsent,
             failed_seconds: f,
             slow_seconds: s,
+            stolen,
         })
     }
 
@@ -299,9 +304,9 @@ impl Course<'_> {
                 servers.kill(victim);
             }
         };
-        let measured = client.run(Mix::Both, pace, time, &mut watch);
         // Processor time and memory would be those of two nodes for a part of the row: they are left out.
         let none = usage::of(&[]);
+        let measured = client.run(Mix::Both, pace, time, &mut watch);
         let mut outcome = self.outcome(row, servers, &none, &measured);
         (outcome.cpu, outcome.resident, outcome.written) = (0.0, 0.0, 0.0);
         outcome.waits = 0.0;
@@ -337,6 +342,7 @@ impl Course<'_> {
             unsent: measured.unsent as f64,
             failed_seconds,
             slow_seconds,
+            stolen: used.machine.percent_stolen(),
         }
     }
 }
@@ -362,6 +368,7 @@ mod tests {
             unsent: 11.0,
             failed_seconds: 12.0,
             slow_seconds: 13.5,
+            stolen: 14.0,
         };
         let line = outcome.line();
         assert_eq!(Outcome::parse(&line), Some(outcome));

@@ -128,10 +128,10 @@ fn costs(entries: &[Entry<Outcome>], systems: &[&str], out: &mut String) {
     let _ = writeln!(
         out,
         "\n| row | system | p50 ms | p99 ms | p99.9 ms | CPU s/100,000 | RSS MB | written B/op | waits/op | \
-         calls/op | syncs/op | allocations/op | failed | unsent | s with failed | s with slow |"
+         calls/op | syncs/op | allocations/op | failed | unsent | s with failed | s with slow | stolen % |"
     );
-    let _ = writeln!(out, "|---|---|{}", "---:|".repeat(14));
-    let columns: [Column; 14] = [
+    let _ = writeln!(out, "|---|---|{}", "---:|".repeat(15));
+    let columns: [Column; 15] = [
         (|o| o.micros[0] / 1e3, 2),
         (|o| o.micros[1] / 1e3, 2),
         (|o| o.micros[2] / 1e3, 2),
@@ -146,6 +146,7 @@ fn costs(entries: &[Entry<Outcome>], systems: &[&str], out: &mut String) {
         (|o| o.unsent, 0),
         (|o| o.failed_seconds, 1),
         (|o| o.slow_seconds, 1),
+        (|o| o.stolen, 1),
     ];
     for row in rows(entries) {
         for system in systems {
@@ -170,7 +171,7 @@ mod tests {
 
     fn entry(run: u32, engine: &str, rate: f64, p99: f64) -> Entry<Outcome> {
         let line = format!(
-            "s: puts\t{rate}\t1000\t{p99}\t9000\t2\t5000000\t250\t3\tNaN\t0.25\t17\t0\t0\t0\t0.5"
+            "s: puts\t{rate}\t1000\t{p99}\t9000\t2\t5000000\t250\t3\tNaN\t0.25\t17\t0\t0\t0\t0.5\t7.5"
         );
         Entry { run, engine: engine.into(), outcome: Outcome::parse(&line).unwrap() }
     }
@@ -186,7 +187,7 @@ mod tests {
         let text = markdown(&entries, &["kvasir", "etcd", "etcd-leader"]);
         let first = "| s: puts | 500 | 100 | 200 | 2.50 (2.00 to 3.00) | 2.00 (2.00 to 2.00) | 1.00 (1.00 to 1.00) |";
         assert!(text.contains(first), "{text}");
-        let second = "| s: puts | etcd | 1.00 | 4.00 | 9.00 | 2.00 | 5 | 250 | 3.0 | - | 0.25 | 17 | 0 | 0 | 0.0 | 0.5 |";
+        let second = "| s: puts | etcd | 1.00 | 4.00 | 9.00 | 2.00 | 5 | 250 | 3.0 | - | 0.25 | 17 | 0 | 0 | 0.0 | 0.5 | 7.5 |";
         assert!(text.contains(second), "{text}");
     }
 

@@ -1,5 +1,6 @@
 //! What processes used, as the kernel counts it: figures that hold on a busy machine too.
 
+use crate::machine::Ticks;
 use std::time::Duration;
 
 /// Sums over some processes since their start.
@@ -13,6 +14,8 @@ pub struct Usage {
     pub waits: u64,
     /// Resident memory in bytes, now.
     pub resident: u64,
+    /// Of the whole machine, whichever the processes are.
+    pub machine: Ticks,
 }
 
 fn figure(file: &str, name: &str) -> u64 {
@@ -42,7 +45,7 @@ fn waits(pid: u32) -> u64 {
 
 /// What these processes used so far; one that is dead adds nothing.
 pub fn of(pids: &[u32]) -> Usage {
-    let mut sum = Usage::default();
+    let mut sum = Usage { machine: Ticks::now(), ..Usage::default() };
     for pid in pids {
         let io = format!("/proc/{pid}/io");
         sum.cpu += Duration::from_millis(ticks(*pid) * 10);
@@ -61,6 +64,7 @@ impl Usage {
             written: self.written.saturating_sub(before.written),
             waits: self.waits.saturating_sub(before.waits),
             resident: self.resident,
+            machine: self.machine.since(before.machine),
         }
     }
 }
@@ -91,6 +95,7 @@ mod tests {
         let twice = of(&[std::process::id(); 2]);
         assert!(twice.resident > mine.resident && twice.waits >= 2 * mine.waits);
         assert!(twice.since(&mine).waits >= mine.waits);
-        assert_eq!(of(&[u32::MAX]), Usage::default());
+        let none = of(&[u32::MAX]);
+        assert_eq!(none, Usage { machine: none.machine, ..Usage::default() });
     }
 }
