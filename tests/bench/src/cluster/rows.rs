@@ -305,6 +305,7 @@ impl Course<'_> {
             }
         };
         // Processor time and memory would be those of two nodes for a part of the row: they are left out.
+        // The stolen time is counted from here all the same.
         let none = usage::of(&[]);
         let measured = client.run(Mix::Both, pace, time, &mut watch);
         let mut outcome = self.outcome(row, servers, &none, &measured);
