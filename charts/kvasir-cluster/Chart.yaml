@@ -2,8 +2,8 @@ apiVersion: v2
 name: kvasir-cluster
 description: One Kvasir cluster, as a KVCluster for the Kvasir operator, with its alerts and dashboard.
 type: application
-version: 0.6.0
-appVersion: 0.6.0
+version: 0.7.0
+appVersion: 0.7.0
 # Older ones refuse the definition: they count its rules as too expensive.
 kubeVersion: ">=1.30.0-0"
 keywords: [kvasir, database, key-value]

@@ -1,5 +1,5 @@
-//! Changes of bucket settings on the control thread: planned on the newest document, brought in by
-//! ballot, planned anew when another change was faster.
+//! Changes of bucket settings and restore locks on the control thread: planned on the newest document, brought in by
+//! ballot, planned again when another change was faster.
 //!
 //! Workers hand them over through [`super::ControlHandle`]. A change runs in a task of its own: a client
 //! that goes away must not stop a round half-way. Those that wait are bounded by the queue, and one runs
@@ -12,15 +12,16 @@
 
 use std::rc::Rc;
 
-use kvasir_core::admin_api::BucketAnswer;
 use kvasir_core::ring::buckets::{Declared, declare};
-use kvasir_core::ring::{BucketName, BucketRefused, Document, Mode, Sealed, SettingsChange};
+use kvasir_core::ring::{
+    BucketName, BucketRefused, Document, Mode, RestoreLock, Sealed, SettingsChange, restore,
+};
 use tokio::sync::mpsc;
 
 use super::ballots;
 use super::control::Control;
 use super::errors::{ChangeError, ProposeError};
-use super::handle::Asked;
+use super::handle::{Asked, BucketChange};
 use super::versions::speaks_0_2;
 
 /// How often a change is planned anew after another one was faster.
@@ -28,43 +29,79 @@ const RACES_MAX: u32 = 5;
 
 /// Carries out changes, one after the other, until nobody can ask any more.
 pub(super) async fn run(control: Rc<Control>, mut queue: mpsc::Receiver<Asked>) {
-    while let Some(Asked { bucket, change, reply }) = queue.recv().await {
-        let outcome = carry_out(&control, &bucket, &change).await;
-        match &outcome {
-            Ok(answer) => {
-                tracing::info!(%bucket, epoch = answer.epoch, "bucket settings in force");
+    while let Some(Asked { change, reply }) = queue.recv().await {
+        let outcome = carry_out(&control, &change).await;
+        match (&change, outcome.as_ref().map(|document| document.epoch)) {
+            (BucketChange::Settings(bucket, _), Ok(epoch)) => {
+                tracing::info!(%bucket, epoch, "bucket settings in force")
             }
-            Err(error) => tracing::warn!(%bucket, %error, "bucket settings did not change"),
+            (BucketChange::Settings(bucket, _), Err(error)) => {
+                tracing::warn!(%bucket, %error, "bucket settings did not change")
+            }
+            (BucketChange::Restore(id, lock), Ok(_)) => {
+                tracing::info!(id, held = lock.is_some(), "restore lock changed")
+            }
+            (BucketChange::Restore(id, _), Err(error)) => {
+                tracing::warn!(id, %error, "restore lock did not change")
+            }
         }
         // Whoever asked may have gone.
         let _ = reply.send(outcome);
     }
 }
 
-async fn carry_out(
-    control: &Rc<Control>,
-    bucket: &BucketName,
-    change: &SettingsChange,
-) -> Result<BucketAnswer, ChangeError> {
+async fn carry_out(control: &Rc<Control>, change: &BucketChange) -> Result<Sealed, ChangeError> {
     for _ in 0..RACES_MAX {
         let newest = control.newest().ok_or(ProposeError::NoCluster)?;
-        let unready = unready(control, &newest);
-        let mode = change.mode.or(first_mode(&newest, bucket).filter(|_| unready.is_none()));
-        if let Some(refused) = unready.filter(|_| mode == Some(Mode::Redis)) {
-            return Err(refused.into());
-        }
-        let change = SettingsChange { mode, ..change.clone() };
-        let child = match declare(&newest, bucket, &change)? {
-            Declared::InForce => return Ok(BucketAnswer::of(&newest, bucket.clone())),
-            Declared::Child(child) => child,
+        let planned = match change {
+            BucketChange::Settings(bucket, change) => {
+                plan_settings(control, &newest, bucket, change)?
+            }
+            BucketChange::Restore(id, lock) => plan_restore(control, &newest, *id, lock.as_ref())?,
         };
+        let Declared::Child(child) = planned else { return Ok(newest) };
         match ballots::propose(control, Sealed::new(*child)).await {
-            Ok(chosen) => return Ok(BucketAnswer::of(&chosen, bucket.clone())),
+            Ok(chosen) => return Ok(chosen),
             Err(ProposeError::Stale(_)) => {}
             Err(error) => return Err(error.into()),
         }
     }
     Err(ChangeError::Races(RACES_MAX))
+}
+
+fn plan_settings(
+    control: &Control,
+    newest: &Document,
+    bucket: &BucketName,
+    change: &SettingsChange,
+) -> Result<Declared, BucketRefused> {
+    let unready = unready(control, newest);
+    let mode = change.mode.or(first_mode(newest, bucket).filter(|_| unready.is_none()));
+    if let Some(refused) = unready.filter(|_| mode == Some(Mode::Redis)) {
+        return Err(refused);
+    }
+    declare(newest, bucket, &SettingsChange { mode, ..change.clone() })
+}
+
+fn plan_restore(
+    control: &Control,
+    newest: &Document,
+    id: u64,
+    lock: Option<&RestoreLock>,
+) -> Result<Declared, ChangeError> {
+    let restores = newest.restores.with(newest.epoch, id, lock)?;
+    if restores == newest.restores {
+        return Ok(Declared::InForce);
+    }
+    // A member that nobody has heard of is down, and must not prevent a restore.
+    let mut heard = control.gossip.borrow().members(control.now_ms()).into_iter();
+    let old = heard.find(|member| {
+        newest.members.contains_key(&member.id) && !restore::is_supported_by(&member.version)
+    });
+    match old.filter(|_| newest.restores.is_empty()) {
+        Some(member) => Err(ChangeError::OldMember(member.id, member.version)),
+        None => Ok(Declared::Child(Box::new(Document { restores, ..newest.child() }))),
+    }
 }
 
 /// The mode of a bucket that is a Redis database and has no entry yet: whoever gives it other settings before its first

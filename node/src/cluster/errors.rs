@@ -1,7 +1,7 @@
 //! Why a change of the cluster failed.
 
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::{BucketRefused, Sealed};
+use kvasir_core::ring::{BucketRefused, RestoreRefused, Sealed};
 
 /// How a change of the document failed.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -37,6 +37,12 @@ pub enum ChangeError {
     /// No such settings can be. Nothing was changed; the same change is refused again.
     #[error(transparent)]
     Refused(#[from] BucketRefused),
+    /// The restore locks do not allow it.
+    #[error(transparent)]
+    Restore(#[from] RestoreRefused),
+    /// A member could not read the document any more. A retry helps once it is upgraded.
+    #[error("node {0} runs version {1}; a restore needs 0.7 or newer on every node")]
+    OldMember(NodeId, String),
     /// The ballot did not bring it in; the variant says whether it still may be.
     #[error(transparent)]
     Propose(#[from] ProposeError),

@@ -1,9 +1,8 @@
 //! How workers reach the control thread: frames of the control class, changes of bucket settings, and word of a newer
 //! document wait in bounded queues.
 
-use kvasir_core::admin_api::BucketAnswer;
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::{BucketName, SettingsChange};
+use kvasir_core::ring::{BucketName, RestoreLock, Sealed, SettingsChange};
 use tokio::sync::{mpsc, oneshot};
 
 use super::errors::{ChangeError, ProposeError};
@@ -60,16 +59,19 @@ impl ControlHandle {
         }
     }
 
-    /// Has the control thread change settings of a bucket, and waits for what comes of it.
+    /// Has the control thread make a change, and returns a document in which it is in force.
     ///
     /// # Errors
     /// See [`ChangeError`].
-    pub async fn change(
-        &self,
-        bucket: BucketName,
-        change: SettingsChange,
-    ) -> Result<BucketAnswer, ChangeError> {
-        ask(&self.changes, bucket, change).await
+    pub async fn change(&self, change: BucketChange) -> Result<Sealed, ChangeError> {
+        let (reply, answer) = oneshot::channel();
+        match self.changes.try_send(Asked { change, reply }) {
+            Ok(()) => {
+                answer.await.unwrap_or(Err(ProposeError::NoMajority { may_be_chosen: true }.into()))
+            }
+            Err(mpsc::error::TrySendError::Full(_)) => Err(ChangeError::Busy),
+            Err(mpsc::error::TrySendError::Closed(_)) => Err(ChangeError::Stopping),
+        }
     }
 
     /// Says that a node showed to know the document of an epoch: it is fetched from there at once, unless it
@@ -86,23 +88,14 @@ fn stopping() -> Reply {
 
 /// A change on its way to the control thread.
 pub struct Asked {
-    pub(super) bucket: BucketName,
-    pub(super) change: SettingsChange,
-    pub(super) reply: oneshot::Sender<Result<BucketAnswer, ChangeError>>,
+    pub(super) change: BucketChange,
+    pub(super) reply: oneshot::Sender<Result<Sealed, ChangeError>>,
 }
 
-/// Hands a change over and waits for what comes of it.
-async fn ask(
-    queue: &mpsc::Sender<Asked>,
-    bucket: BucketName,
-    change: SettingsChange,
-) -> Result<BucketAnswer, ChangeError> {
-    let (reply, answer) = oneshot::channel();
-    match queue.try_send(Asked { bucket, change, reply }) {
-        Ok(()) => {
-            answer.await.unwrap_or(Err(ProposeError::NoMajority { may_be_chosen: true }.into()))
-        }
-        Err(mpsc::error::TrySendError::Full(_)) => Err(ChangeError::Busy),
-        Err(mpsc::error::TrySendError::Closed(_)) => Err(ChangeError::Stopping),
-    }
+/// A change of the cluster document that clients can ask for.
+#[derive(Debug)]
+pub enum BucketChange {
+    Settings(BucketName, SettingsChange),
+    /// Takes or advances the restore lock of this id; `None` releases it.
+    Restore(u64, Option<RestoreLock>),
 }

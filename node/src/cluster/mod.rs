@@ -32,7 +32,7 @@ pub use control::Control;
 pub use errors::{ChangeError, ProposeError};
 pub use fitness::unfit;
 pub use gossip::leave;
-pub use handle::{ControlHandle, Inbox};
+pub use handle::{BucketChange, ControlHandle, Inbox};
 pub use identity::{Identity, IdentityError};
 pub use run::run;
 pub use unfit::Unfit;

@@ -17,6 +17,7 @@ use crate::replica::{Order, Writes};
 /// What a request writes: its value, or the hash or set that a read showed as one.
 fn writes(this: &Coordinate, plan: &Plan, request: &PutRequest) -> Result<Writes, RequestError> {
     let life = request.life.or(plan.settings.ttl.map(|s| Life::Lasts(s.saturating_mul(1_000))));
+    let life = life.filter(|life| *life != Life::UNLIMITED);
     let (bytes, content_type) = (request.value.clone(), request.content_type.clone());
     if content_type.as_deref() != Some(whole::MEDIA_TYPE) {
         return Ok(Writes::One(Payload::Value { bytes, content_type }, life));

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use futures_util::future::LocalBoxFuture;
 use kvasir_core::admin_api::{BucketAnswer, BucketList};
-use kvasir_core::ring::{BucketName, SettingsChange};
+use kvasir_core::ring::{BucketName, RestoreLock, SettingsChange};
 
 use crate::cluster::ProposeError;
-use crate::cluster::{ChangeError, ControlHandle};
+use crate::cluster::{BucketChange, ChangeError, ControlHandle};
 use crate::edge::http::buckets::{Buckets, SettingsError};
 use crate::replica::{Formed, Views};
 
@@ -40,7 +40,27 @@ impl Buckets for Settings {
         bucket: BucketName,
         change: SettingsChange,
     ) -> LocalBoxFuture<'_, Result<BucketAnswer, SettingsError>> {
-        Box::pin(async move { self.control.change(bucket, change).await.map_err(told) })
+        Box::pin(async move {
+            let changed = self.control.change(BucketChange::Settings(bucket.clone(), change)).await;
+            changed.map(|document| BucketAnswer::of(&document, bucket)).map_err(told)
+        })
+    }
+
+    fn admit(&self, bucket: &[u8], holder: Option<u64>) -> Result<(), SettingsError> {
+        self.views.peek(|view| {
+            let document = view.formed.as_ref().ok_or(SettingsError::NotFormed)?.ring.document();
+            Ok(document.restores.admit(document.epoch, bucket, holder)?)
+        })
+    }
+
+    fn lock(
+        &self,
+        id: u64,
+        lock: Option<RestoreLock>,
+    ) -> LocalBoxFuture<'_, Result<(), SettingsError>> {
+        Box::pin(async move {
+            self.control.change(BucketChange::Restore(id, lock)).await.map(drop).map_err(told)
+        })
     }
 }
 
@@ -48,6 +68,10 @@ impl Buckets for Settings {
 fn told(error: ChangeError) -> SettingsError {
     match error {
         ChangeError::Refused(refused) => SettingsError::Refused(refused),
+        ChangeError::Restore(refused) => SettingsError::Restore(refused),
+        ChangeError::OldMember(..) => {
+            SettingsError::Illegal { rule: "member_too_old".to_owned(), detail: error.to_string() }
+        }
         ChangeError::Races(times) => SettingsError::Races(times),
         ChangeError::Busy => SettingsError::Busy,
         ChangeError::Stopping => SettingsError::Stopping,

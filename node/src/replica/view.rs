@@ -281,6 +281,11 @@ impl Views {
         self.now.load_full()
     }
 
+    /// Looks at the newest view. Cheaper than [`Self::load`], whose reference count all workers share.
+    pub fn peek<T>(&self, look: impl FnOnce(&View) -> T) -> T {
+        look(&self.now.load())
+    }
+
     /// Replaces the view. Only the control tasks call this.
     pub fn store(&self, view: View) {
         let epoch = view.epoch();

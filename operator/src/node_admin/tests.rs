@@ -52,6 +52,7 @@ fn the_token_goes_only_with_what_needs_it() {
     let canned = Canned::new(Ok((200, body)));
     let nodes = NodeAdmin::new(canned.clone(), 9098);
     let request = InitRequest {
+        await_restore: false,
         cluster_name: "demo".to_owned(),
         replication: [("dc1".to_owned(), 3)].into(),
         partition_bits: None,

@@ -112,6 +112,7 @@ fn request(spec: &KVClusterSpec, nodes: Vec<String>) -> Result<InitRequest, Leve
         replication: factors(spec),
         partition_bits: bits.and_then(|bits| u8::try_from(bits).ok()),
         nodes,
+        await_restore: false,
         defaults: Some(BucketDefaults {
             r: Some(replication.read_level()?),
             w: Some(replication.write_level()?),

@@ -34,6 +34,13 @@ pub fn status(status: &Status, colour: bool) -> String {
         ));
         parts.extend(operation.message.iter().map(|why| format!("    {why}")));
     }
+    for lock in status.cluster.iter().flat_map(|cluster| cluster.restores.0.values()) {
+        let keys = grouped(lock.progress.unwrap_or_default().keys);
+        parts.push(format!(
+            "  {lock} is unfinished ({keys} keys so far): clients and backups have to wait"
+        ));
+        parts.push("    if it is not running: `kvasir backup restore` resumes it, `kvasir backup abandon` gives it up".to_owned());
+    }
     for shared in &status.shared_machines {
         let nodes: Vec<String> = shared.nodes.iter().map(|node| short(*node)).collect();
         parts.push(format!(

@@ -148,6 +148,7 @@ impl Shape {
             partition_bits: None,
             nodes: nodes.iter().map(NodePlan::peer_address).collect(),
             defaults: None,
+            await_restore: false,
         }
     }
 }

@@ -113,6 +113,7 @@ fn cluster(ring: &Ring, heard: &BTreeMap<NodeId, &MemberView>) -> ClusterStatus 
         replication: document.replication.clone(),
         partition_bits: document.partition_bits,
         defaults: (&document.defaults).into(),
+        restores: document.restores.clone(),
     }
 }
 

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ring::{BucketName, BucketSettings, Document};
+use crate::id::ClusterId;
+use crate::ring::{BucketName, BucketSettings, Document, Restores};
 
 /// `GET` and `PUT /v1/buckets/{bucket}`: what holds for one bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +33,26 @@ pub struct BucketList {
     pub defaults: BucketSettings,
     /// The listed ones.
     pub buckets: BTreeMap<BucketName, BucketSettings>,
+    /// The cluster that answers. Nodes before 0.7 do not say it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<ClusterIdentity>,
+    /// Unfinished restores.
+    #[serde(default, skip_serializing_if = "Restores::is_empty")]
+    pub restores: Restores,
+}
+
+/// What tells a cluster from every other. Neither part ever changes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterIdentity {
+    pub id: ClusterId,
+    /// For people; two clusters may share it.
+    pub name: String,
+}
+
+impl std::fmt::Display for ClusterIdentity {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "{} ({:.8})", self.name.escape_debug(), self.id.to_string())
+    }
 }
 
 impl BucketAnswer {
@@ -47,6 +68,14 @@ impl BucketList {
     /// What a document says of all buckets.
     pub fn of(document: &Document) -> Self {
         let (defaults, buckets) = (document.defaults.clone(), document.buckets.clone());
-        Self { epoch: document.epoch, defaults, buckets }
+        let cluster =
+            Some(ClusterIdentity { id: document.cluster_id, name: document.cluster_name.clone() });
+        Self {
+            epoch: document.epoch,
+            defaults,
+            buckets,
+            cluster,
+            restores: document.restores.clone(),
+        }
     }
 }

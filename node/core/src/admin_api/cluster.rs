@@ -31,6 +31,9 @@ pub struct InitRequest {
     /// value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub defaults: Option<BucketDefaults>,
+    /// Form the cluster with all buckets locked until a backup has been restored into it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub await_restore: bool,
 }
 
 /// Bucket settings as a request gives them: every field may be left out.

@@ -12,7 +12,7 @@ use crate::admin_api::{OperationStatus, PartitionHealth, Safety, SharedMachine};
 use crate::gossip;
 use crate::id::{ClusterId, NodeId};
 use crate::quorum::Level;
-use crate::ring::{BucketSettings, Durability, MemberState, Mode};
+use crate::ring::{BucketSettings, Durability, MemberState, Mode, Restores};
 
 /// Answer of `GET /v1/status`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -96,6 +96,9 @@ pub struct ClusterStatus {
     pub partition_bits: u8,
     /// Settings of buckets without an entry.
     pub defaults: DefaultsStatus,
+    /// Unfinished restores.
+    #[serde(default, skip_serializing_if = "Restores::is_empty")]
+    pub restores: Restores,
 }
 
 /// Settings of buckets without an entry.

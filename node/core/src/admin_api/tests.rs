@@ -212,6 +212,7 @@ fn status() -> Status {
         answered_by: node(1),
         server_version: "0.1.0".to_owned(),
         cluster: Some(ClusterStatus {
+            restores: Default::default(),
             cluster_id: ClusterId::from_bytes([9; 16]),
             cluster_name: "prod".to_owned(),
             epoch: 4,

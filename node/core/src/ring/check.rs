@@ -11,6 +11,7 @@ use super::document::{Document, PartitionEntry, Sealed};
 use super::partition::{self, MAX_PARTITION_BITS};
 use super::progress::{MAX_MOVES, MAX_PROOFS, MAX_RUNNING, MoveStage, Progress};
 use super::record::{KEPT_OPERATIONS, OperationState};
+use super::restore::MAX_RESTORES;
 use super::slot::{Slot, SlotState};
 use crate::quorum::Level;
 
@@ -65,6 +66,13 @@ impl Document {
         self.validate_members()?;
         self.validate_buckets()?;
         self.validate_operations()?;
+        let locks = &self.restores.0;
+        require(locks.len() <= MAX_RESTORES, "restores", "are at most 16")?;
+        require(
+            locks.keys().all(|id| *id <= self.epoch),
+            "restores",
+            "have an id above the epoch",
+        )?;
         let expected = partition::count(self.partition_bits) as usize;
         if self.table.len() != expected {
             let found = self.table.len();

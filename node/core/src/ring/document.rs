@@ -6,8 +6,8 @@
 //! taken, is that JSON without spaces, fields in the order of the structs, maps in key order.
 //! Unknown fields are refused: a node that does not know a field cannot agree on it.
 //!
-//! Derives are the plain ones of serde (no skipped or tagged fields), so that the same structs
-//! travel in binary frames between nodes.
+//! A field that was added later is left out while it is empty, so that stored documents keep their hash
+//! and older nodes can read them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,6 +21,7 @@ use super::moves::Place;
 use super::names::{BucketName, TokenSecret, from_hex, hex_u64, to_hex};
 use super::partition::Partition;
 use super::record::OperationRecord;
+use super::restore::Restores;
 use super::slot::Slot;
 use crate::id::{ClusterId, NodeId};
 use crate::quorum::Level;
@@ -55,6 +56,9 @@ pub struct Document {
     pub table: Vec<PartitionEntry>,
     /// Changes of the cluster that were asked for, by the id given by whoever asked.
     pub operations: BTreeMap<String, OperationRecord>,
+    /// Buckets that are locked for a restore.
+    #[serde(default, skip_serializing_if = "Restores::is_empty")]
+    pub restores: Restores,
 }
 
 /// Settings of a bucket: what a request means that does not say otherwise.

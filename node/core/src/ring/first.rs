@@ -48,6 +48,7 @@ impl Document {
             buckets: BTreeMap::new(),
             table: plan.table,
             operations: BTreeMap::new(),
+            restores: Default::default(),
         };
         Ok((document, plan.warnings))
     }

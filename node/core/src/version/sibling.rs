@@ -25,6 +25,9 @@ pub enum Life {
 }
 
 impl Life {
+    /// In a request: no expiry, even where the bucket has a TTL. It is never stored.
+    pub const UNLIMITED: Self = Self::Ends(u64::MAX);
+
     /// The moment of the end of a value with this stamp, in Unix milliseconds.
     pub fn end_ms(self, stamp: Stamp) -> u64 {
         match self {

@@ -12,7 +12,7 @@ use kvasir_core::gossip::MemberView;
 use kvasir_core::id::{ClusterId, NodeId};
 use kvasir_core::ring::check::{MAX_DATACENTERS, MAX_REPLICATION};
 use kvasir_core::ring::first::NewCluster;
-use kvasir_core::ring::{Document, Member, Sealed, TokenSecret, layout};
+use kvasir_core::ring::{Document, Member, Restores, Sealed, TokenSecret, layout};
 use rand::Rng;
 
 use super::{ANSWER_WITHIN, Changes, json, member, problem};
@@ -43,8 +43,10 @@ impl Changes {
             self.nobody_belongs_elsewhere()?;
         }
         let cluster = self.first(&request)?;
-        let (document, warnings) =
-            Document::first(cluster).map_err(|e| Box::new(Problem::from(e)))?;
+        let (mut document, warnings) = Document::first(cluster).map_err(unplannable)?;
+        if request.await_restore {
+            document.restores = Restores::initial();
+        }
         for warning in warnings {
             tracing::warn!(%warning, "the first layout");
         }
@@ -179,11 +181,21 @@ fn copies_where_members_are(
     Err(Box::new(Problem::new(code::BAD_REQUEST, detail).hint(hint)))
 }
 
+fn unplannable(error: layout::PlanError) -> Box<Problem> {
+    let hint = "start more nodes or ask for fewer replicas; to try several nodes on one host, give each its own \
+                node.machine";
+    Box::new(match error {
+        layout::PlanError::TooFewMachines { .. } => Problem::from(error).hint(hint),
+        layout::PlanError::TooManyBits(_) => error.into(),
+    })
+}
+
 /// Whether two first documents were made from the same request.
 fn same_wish(asked: &Document, formed: &Document) -> bool {
     asked.cluster_name == formed.cluster_name
         && asked.replication == formed.replication
         && asked.partition_bits == formed.partition_bits
         && asked.defaults == formed.defaults
+        && asked.restores == formed.restores
         && asked.members.keys().eq(formed.members.keys())
 }

@@ -158,6 +158,8 @@ pub struct MemberFigures {
 /// The ring as this node sees it. All zero before the cluster is formed.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct RingFigures {
+    /// Unfinished restores.
+    pub restores: usize,
     /// Epoch of the newest document.
     pub epoch: u64,
     /// Members that it names.

@@ -331,6 +331,8 @@ impl Page {
         let partitions = &ring.partitions;
         let help = "Epoch of the newest cluster document; 0 before the cluster is formed.";
         self.gauge("ring_epoch", help, ring.epoch as f64);
+        let help = "Unfinished restores. Their buckets refuse clients and backups.";
+        self.gauge("ring_restores", help, ring.restores as f64);
         self.gauge("ring_members", "Members that the document names.", ring.members as f64);
         self.gauges(
             "ring_partitions",

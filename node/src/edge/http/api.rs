@@ -22,6 +22,7 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Request};
 use kvasir_core::access::Rights;
 use kvasir_core::ring::BucketName;
+use kvasir_core::version::Life;
 use tokio::time::Instant;
 
 use super::batch::{self, Terms};
@@ -36,6 +37,7 @@ use super::origins;
 use super::path::{self, Action, Route};
 use super::problem::{Code, Problem};
 use super::query::{self, Asked, Query};
+use super::restores;
 use super::server::Handler;
 use super::stats::{HttpStats, Operation, Raised};
 use super::write;
@@ -65,6 +67,8 @@ struct Wanted {
     key: Bytes,
     query: Query,
     deadline: Instant,
+    /// The restore lock that it holds.
+    restore: Option<u64>,
 }
 
 /// What a request for a key takes: one that tells what is there, or depends on it, reads as well.
@@ -157,9 +161,7 @@ impl<C: Coordinator + 'static> Api<C> {
             }
             Ok(Route::Batch) => (Operation::Batch, Box::pin(self.batch(&head, body, remote)).await),
             Ok(Route::Buckets) => {
-                let shows = |bucket: &BucketName| {
-                    self.access.shows(shown(&head.headers), remote, bucket.as_bytes())
-                };
+                let shows = |bucket: &[u8]| self.access.shows(shown(&head.headers), remote, bucket);
                 (Operation::Bucket, buckets::list(&head, &*self.buckets, shows))
             }
             Ok(Route::Bucket { bucket, change: false }) => {
@@ -170,6 +172,9 @@ impl<C: Coordinator + 'static> Api<C> {
             }
             Ok(Route::Bucket { bucket, change: true }) => {
                 (Operation::Bucket, Box::pin(self.set(head, body, bucket, remote)).await)
+            }
+            Ok(Route::Restore(id)) => {
+                (Operation::Bucket, Box::pin(self.lock(&head, body, id, remote)).await)
             }
             Err(problem) => (Operation::Other, Err(problem)),
         };
@@ -211,6 +216,46 @@ impl<C: Coordinator + 'static> Api<C> {
         answer
     }
 
+    async fn lock<B>(
+        &self,
+        head: &Parts,
+        body: B,
+        id: u64,
+        remote: &Remote,
+    ) -> Result<Answer, Problem>
+    where
+        B: Body<Data = Bytes>,
+        B::Error: std::fmt::Display,
+    {
+        let may = |bucket: &[u8]| self.may_restore(&head.headers, bucket, remote);
+        restores::change((head, body), id, &*self.buckets, (&self.limits, &self.budget), may).await
+    }
+
+    fn may_restore(
+        &self,
+        headers: &HeaderMap,
+        bucket: &[u8],
+        remote: &Remote,
+    ) -> Result<(), Problem> {
+        let wish = Wish { route: "/v1/restores/{id}", bucket, rights: Rights::ADMIN };
+        Ok(self.access.may(shown(headers), remote, wish)?)
+    }
+
+    /// Refuses a request for a bucket that somebody else has locked. Returns the restore lock that the request holds.
+    fn admit(
+        &self,
+        headers: &HeaderMap,
+        bucket: &[u8],
+        remote: &Remote,
+    ) -> Result<Option<u64>, Problem> {
+        let holder = headers::restore(headers)?;
+        if holder.is_some() {
+            self.may_restore(headers, bucket, remote)?;
+        }
+        self.buckets.admit(bucket, holder).map_err(|error| buckets::problem(&error))?;
+        Ok(holder)
+    }
+
     async fn key<B>(
         &self,
         (head, body): (&Parts, B),
@@ -228,8 +273,9 @@ impl<C: Coordinator + 'static> Api<C> {
             let wish = Wish { route: "/v1/kv/{bucket}/{key}", bucket: &bucket, rights };
             self.access.may(shown(&head.headers), remote, wish)?;
         }
+        let restore = self.admit(&head.headers, &bucket, remote)?;
         let deadline = self.deadline(&query);
-        let request = Wanted { bucket, key, query, deadline };
+        let request = Wanted { bucket, key, query, deadline, restore };
         match action {
             Action::Get => self.get(request, &head.headers).await,
             Action::Put => self.put(request, &head.headers, body).await,
@@ -253,6 +299,7 @@ impl<C: Coordinator + 'static> Api<C> {
         let lines = list::wants_lines(&head.headers) && head.method != Method::HEAD;
         let still = self.may_list(&head.headers, &bucket, remote);
         still.as_ref().map_or(Ok(()), |still| still())?;
+        self.admit(&head.headers, &bucket, remote)?;
         self.gate.may_tell()?;
         let _permit = self.gate.enter(ONE)?;
         let coordinator = self.coordinator.clone();
@@ -299,6 +346,8 @@ impl<C: Coordinator + 'static> Api<C> {
         bytes.fetch_add(body.len() as u64, Relaxed);
         let items = batch::items(&body)?;
         let _permit = self.gate.enter(BATCH)?;
+        let life = headers::restore(&head.headers)?.map(|_| Life::UNLIMITED);
+        let query = Query { life, ..query };
         let terms = Terms { deadline: self.deadline(&query), query, value_max_bytes, repeats };
         let may = |item: &KeyRequest| {
             let (bucket, rights) = match item {
@@ -308,7 +357,8 @@ impl<C: Coordinator + 'static> Api<C> {
                 KeyRequest::Update(update) => (&update.bucket, Rights::READ | Rights::WRITE),
             };
             let wish = Wish { route: "/v1/batch", bucket, rights };
-            Ok(self.access.may(shown(&head.headers), remote, wish)?)
+            self.access.may(shown(&head.headers), remote, wish)?;
+            self.admit(&head.headers, bucket, remote).map(drop)
         };
         Ok(batch::answer(&*self.coordinator, items, &terms, may).await)
     }
@@ -344,11 +394,15 @@ impl<C: Coordinator + 'static> Api<C> {
         }
         self.gate.judge(ONE)?;
         let (value, _taken) = body::read(body, headers, &self.limits, &self.budget).await?;
+        // The locks may have changed while the body came in.
+        self.buckets
+            .admit(&request.bucket, request.restore)
+            .map_err(|error| buckets::problem(&error))?;
         let request = Wanted { deadline: self.deadline(&request.query), ..request };
         let _permit = self.gate.enter(ONE)?;
         self.stats.of(Operation::Put).request_bytes.fetch_add(value.len() as u64, Relaxed);
         let token = self.judged(&request, &conditions, token).await?;
-        let Wanted { bucket, key, query, deadline } = request;
+        let Wanted { bucket, key, query, deadline, restore } = request;
         let put = PutRequest {
             caller: Caller::Nobody,
             bucket,
@@ -357,7 +411,7 @@ impl<C: Coordinator + 'static> Api<C> {
             content_type,
             token,
             w: query.w,
-            life: query.life,
+            life: query.life.or(restore.map(|_| Life::UNLIMITED)),
             sloppy: query.sloppy,
             durability: query.durability,
             return_set: query.returnbody,
@@ -376,7 +430,7 @@ impl<C: Coordinator + 'static> Api<C> {
         let conditions = Conditions::parse(headers)?;
         let _permit = self.gate.enter(ONE)?;
         let token = self.judged(&request, &conditions, token).await?;
-        let Wanted { bucket, key, query, deadline } = request;
+        let Wanted { bucket, key, query, deadline, .. } = request;
         let delete = DeleteRequest {
             caller: Caller::Nobody,
             bucket,

@@ -83,7 +83,7 @@ struct Fields {
 /// What holds for all items of a batch.
 #[derive(Debug, Clone)]
 pub struct Terms {
-    /// Levels, sloppiness and durability.
+    /// Levels, sloppiness, durability, and the expiry of puts that name none.
     pub query: Query,
     /// Largest value.
     pub value_max_bytes: usize,
@@ -247,7 +247,7 @@ impl Written<'_> {
                     content_type,
                     token,
                     w: query.w,
-                    life,
+                    life: life.or(query.life),
                     sloppy,
                     durability,
                     return_set: false,

@@ -13,7 +13,7 @@ use futures_util::future::LocalBoxFuture;
 use hyper::body::Body;
 use hyper::http::request::Parts;
 use kvasir_core::admin_api::{BucketAnswer, BucketList};
-use kvasir_core::ring::{BucketName, BucketRefused, SettingsChange};
+use kvasir_core::ring::{BucketName, BucketRefused, RestoreLock, RestoreRefused, SettingsChange};
 
 use super::body::{self, Budget};
 use super::content::Answer;
@@ -46,6 +46,19 @@ pub trait Buckets {
         bucket: BucketName,
         change: SettingsChange,
     ) -> LocalBoxFuture<'_, Result<BucketAnswer, SettingsError>>;
+
+    /// Whether the restore locks let a request use a bucket. `holder` is the lock that the request claims to hold.
+    ///
+    /// # Errors
+    /// [`SettingsError::Restore`]. [`SettingsError::NotFormed`] too: the cluster may be formed locked a moment later.
+    fn admit(&self, bucket: &[u8], holder: Option<u64>) -> Result<(), SettingsError>;
+
+    /// Takes or advances a restore lock; `None` releases it. Answers like [`Self::change`].
+    fn lock(
+        &self,
+        id: u64,
+        lock: Option<RestoreLock>,
+    ) -> LocalBoxFuture<'_, Result<(), SettingsError>>;
 }
 
 /// Why settings were not read or changed. Nothing was changed unless the variant says otherwise.
@@ -57,6 +70,9 @@ pub enum SettingsError {
     /// No such settings can be. A retry does not help.
     #[error(transparent)]
     Refused(#[from] BucketRefused),
+    /// The restore locks do not allow it.
+    #[error(transparent)]
+    Restore(#[from] RestoreRefused),
     /// The members refuse the change. A retry does not help.
     #[error("{detail}")]
     Illegal {
@@ -89,11 +105,12 @@ pub enum SettingsError {
 pub(super) fn list(
     head: &Parts,
     buckets: &dyn Buckets,
-    shows: impl Fn(&BucketName) -> bool,
+    shows: impl Fn(&[u8]) -> bool,
 ) -> Result<Answer, Problem> {
     no_query(head)?;
     let mut all = buckets.list().map_err(|error| problem(&error))?;
-    all.buckets.retain(|bucket, _| shows(bucket));
+    all.buckets.retain(|bucket, _| shows(bucket.as_bytes()));
+    all.restores.0.retain(|_, lock| lock.scope().all(&shows));
     Ok(json(&all))
 }
 
@@ -154,7 +171,7 @@ fn no_query(head: &Parts) -> Result<(), Problem> {
 }
 
 /// How long a change is waited for: the only parameter that it takes.
-fn timeout(head: &Parts, limits: &HttpLimits) -> Result<Duration, Problem> {
+pub(super) fn timeout(head: &Parts, limits: &HttpLimits) -> Result<Duration, Problem> {
     let mut given = None;
     for pair in head.uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -172,13 +189,16 @@ fn timeout(head: &Parts, limits: &HttpLimits) -> Result<Duration, Problem> {
     Ok(given.unwrap_or(limits.timeout_default))
 }
 
-fn problem(error: &SettingsError) -> Problem {
+pub(super) fn problem(error: &SettingsError) -> Problem {
     let code = match error {
         SettingsError::NotFormed => Code::NotFormed,
         SettingsError::Refused(BucketRefused::ModeFixed { .. }) => Code::BucketModeFixed,
         SettingsError::Refused(BucketRefused::TooMany) => Code::TooManyBuckets,
         SettingsError::Refused(_) | SettingsError::Illegal { .. } => Code::ImpossibleSettings,
         SettingsError::NoMajority { .. } | SettingsError::Races(_) => Code::NoMajority,
+        SettingsError::Restore(RestoreRefused::Locked | RestoreRefused::Behind) => Code::Restoring,
+        SettingsError::Restore(RestoreRefused::Ended) => Code::RestoreEnded,
+        SettingsError::Restore(_) => Code::RestoreConflict,
         SettingsError::Busy => Code::Overloaded,
         SettingsError::Stopping => Code::NotServing,
         SettingsError::Internal(_) => Code::Internal,
@@ -194,6 +214,9 @@ fn problem(error: &SettingsError) -> Problem {
         SettingsError::Illegal { rule, .. } => problem.with("rule", rule.as_str()),
         SettingsError::NoMajority { may_be_chosen } => {
             problem.with("may_be_chosen", *may_be_chosen).retry_after_ms(1_000)
+        }
+        SettingsError::Restore(_) if code == Code::Restoring => {
+            problem.retry_after_ms(1_000).not_begun()
         }
         SettingsError::Races(_) => problem.with("may_be_chosen", false).retry_after_ms(1_000),
         SettingsError::Busy | SettingsError::NotFormed | SettingsError::Stopping => {

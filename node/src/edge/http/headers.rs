@@ -14,6 +14,8 @@ use super::problem::{Code, Problem};
 pub const CONTEXT: HeaderName = HeaderName::from_static("x-kvasir-context");
 /// `true` in a put or a batch that was sent before and whose answer did not come.
 pub const REPEATS: HeaderName = HeaderName::from_static("x-kvasir-repeats");
+/// The id of the restore lock that a request holds.
+pub const RESTORE: HeaderName = HeaderName::from_static("x-kvasir-restore");
 /// `agreed/N` in answers to reads.
 pub const REPLICAS: HeaderName = HeaderName::from_static("x-kvasir-replicas");
 /// Life left of a value, with its unit, in answers to reads.
@@ -45,6 +47,12 @@ pub fn repeats(headers: &HeaderMap) -> Result<bool, Problem> {
         Some("true") => Ok(true),
         Some(_) => Err(Problem::new(Code::BadHeader, "X-Kvasir-Repeats is neither true nor false")),
     }
+}
+
+/// The restore lock that the request claims to hold.
+pub fn restore(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
+    let id = single(headers, &RESTORE, Code::BadHeader)?.map(str::parse).transpose();
+    id.map_err(|_| Problem::new(Code::BadHeader, "X-Kvasir-Restore is not a number"))
 }
 
 /// The content type to store, if the request names one.

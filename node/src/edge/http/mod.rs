@@ -29,6 +29,7 @@ pub mod origins;
 pub mod path;
 pub mod problem;
 pub mod query;
+mod restores;
 pub mod screen;
 pub mod server;
 pub mod stats;

@@ -37,6 +37,8 @@ pub enum Route {
     },
     /// Several requests in one.
     Batch,
+    /// The restore lock of this id.
+    Restore(u64),
     /// The settings of all buckets.
     Buckets,
     /// The settings of one bucket.
@@ -82,6 +84,16 @@ pub fn route(method: &Method, path: &str) -> Result<Route, Problem> {
             Method::GET | Method::HEAD => Ok(Route::Description),
             _ => Err(method_not_allowed(method, "GET, HEAD")),
         },
+        "restores" => {
+            let id = rest
+                .strip_prefix("restores/")
+                .and_then(|id| id.parse().ok())
+                .ok_or_else(unknown_route)?;
+            match *method {
+                Method::PUT | Method::DELETE => Ok(Route::Restore(id)),
+                _ => Err(method_not_allowed(method, "PUT, DELETE")),
+            }
+        }
         "buckets" => bucket_route(method, &rest["buckets".len()..]),
         _ => Err(unknown_route()),
     }

@@ -120,12 +120,24 @@ impl<C: Coordinator + 'static> Port<C> {
         matches!(settings, Some(Ok(found)) if found.declared && found.settings.mode == Mode::Redis)
     }
 
+    /// Refuses a database that is being restored.
+    ///
+    /// # Errors
+    /// `LOADING`, which Redis answers while it loads its data set, and which clients retry.
+    pub fn unlocked(&self, database: u8) -> Result<(), Answer> {
+        self.buckets.admit(&bucket(database), None).map_err(|error| match error {
+            SettingsError::Restore(why) => Answer::Error(format!("LOADING {why}")),
+            error => Answer::Error(format!("TRYAGAIN nothing was stored: {error}")),
+        })
+    }
+
     /// Has the bucket of a database made if it is not there.
     ///
     /// # Errors
-    /// It could not be made, or was declared with another mode.
+    /// It is being restored, could not be made, or was declared with another mode.
     pub async fn prepare(&self, database: u8) -> Result<Bytes, Answer> {
         let name = bucket(database);
+        self.unlocked(database)?;
         if self.known.get() >> database & 1 == 1 {
             return Ok(name);
         }

@@ -224,6 +224,12 @@ impl Session {
             b"DBSIZE" => return port.size(self.database).await.unwrap_or_else(|error| error),
             b"FLUSHDB" => return port.flush(self.database).await.unwrap_or_else(|error| error),
             b"FLUSHALL" => {
+                // A database that is being restored may not be declared yet.
+                if let Err(error) =
+                    (0..DATABASES.len() as u8).try_for_each(|database| port.unlocked(database))
+                {
+                    return error;
+                }
                 for database in
                     (0..DATABASES.len() as u8).filter(|database| port.is_made(*database))
                 {

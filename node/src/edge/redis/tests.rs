@@ -13,7 +13,7 @@ use kvasir_core::access::{Grant, Rights, Rules, User};
 use kvasir_core::admin_api::{BucketAnswer, BucketList};
 use kvasir_core::id::NodeId;
 use kvasir_core::merkle::Node;
-use kvasir_core::ring::{BucketName, SettingsChange};
+use kvasir_core::ring::{BucketName, RestoreLock, SettingsChange};
 use kvasir_core::version::{Step, Told};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter};
 use tokio::sync::{Mutex, watch};
@@ -96,6 +96,18 @@ impl Coordinator for Empty {
 }
 
 impl Buckets for Empty {
+    fn admit(&self, _: &[u8], _: Option<u64>) -> Result<(), SettingsError> {
+        Ok(())
+    }
+
+    fn lock(
+        &self,
+        _: u64,
+        _: Option<RestoreLock>,
+    ) -> LocalBoxFuture<'_, Result<(), SettingsError>> {
+        async { Err(SettingsError::NotFormed) }.boxed_local()
+    }
+
     fn settings(&self, _: BucketName) -> Result<BucketAnswer, SettingsError> {
         Err(SettingsError::NotFormed)
     }

@@ -256,6 +256,7 @@ fn ring_figures(shared: &Shared, control: &Control, members: &[MemberView]) -> R
     RingFigures {
         epoch: formed.ring.epoch(),
         members: formed.ring.document().members.len() as u64,
+        restores: formed.ring.document().restores.0.len(),
         owned_partitions: u64::from(mine),
         owned_ratio: share(mine, all),
         partitions: health(control, members),

@@ -10,7 +10,8 @@ use kvasir_core::id::{ClusterId, NodeId};
 use kvasir_core::ring::buckets::{Declared, declare};
 use kvasir_core::ring::first::NewCluster;
 use kvasir_core::ring::{
-    BucketName, BucketSettings, Document, Member, MemberState, SettingsChange, TokenSecret,
+    BucketName, BucketSettings, Document, Member, MemberState, RestoreLock, SettingsChange,
+    TokenSecret,
 };
 use serde_json::json;
 
@@ -51,6 +52,25 @@ impl Desk {
 }
 
 impl Buckets for Desk {
+    fn admit(&self, bucket: &[u8], holder: Option<u64>) -> Result<(), SettingsError> {
+        let document = self.document.borrow();
+        Ok(document.restores.admit(document.epoch, bucket, holder)?)
+    }
+
+    fn lock(
+        &self,
+        id: u64,
+        lock: Option<RestoreLock>,
+    ) -> LocalBoxFuture<'_, Result<(), SettingsError>> {
+        async move {
+            let mut document = self.document.borrow_mut();
+            let restores = document.restores.with(document.epoch, id, lock.as_ref())?;
+            *document = Document { restores, ..document.child() };
+            Ok(())
+        }
+        .boxed_local()
+    }
+
     fn settings(&self, bucket: BucketName) -> Result<BucketAnswer, SettingsError> {
         Ok(BucketAnswer::of(&self.document.borrow(), bucket))
     }
