@@ -134,7 +134,8 @@ impl Credentials {
     }
 }
 
-fn pem(option: &str, path: &Path) -> Result<Vec<u8>, Failure> {
+/// The PEM text in the file that `option` names.
+pub(crate) fn pem(option: &str, path: &Path) -> Result<Vec<u8>, Failure> {
     std::fs::read(path).map_err(|error| {
         let message = format!("{option} {} cannot be read: {error}", path.display());
         Failure::usage(message, format!("name a PEM file: {option} FILE"))

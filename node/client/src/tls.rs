@@ -126,11 +126,12 @@ pub(crate) fn server_name(host: &str) -> Option<ServerName<'static>> {
 #[derive(Clone, Default)]
 pub struct Wire(pub Option<Tls>);
 
-impl Dial for Wire {
-    type Stream = Stream;
-
-    async fn dial(&self, address: &str) -> io::Result<Stream> {
-        let tcp = Tcp.dial(address).await?;
+impl Wire {
+    /// Uses a connection that leads to `address` already, such as a tunnel through a proxy.
+    ///
+    /// # Errors
+    /// The TLS handshake fails.
+    pub async fn over(&self, tcp: TcpStream, address: &str) -> io::Result<Stream> {
         let Some(tls) = &self.0 else { return Ok(Stream::Plain { tcp, heard: false }) };
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let name = tls.name.clone().or_else(|| server_name(host));
@@ -141,6 +142,14 @@ impl Dial for Wire {
             _ => error,
         })?;
         Ok(Stream::Tls(Box::new(stream)))
+    }
+}
+
+impl Dial for Wire {
+    type Stream = Stream;
+
+    async fn dial(&self, address: &str) -> io::Result<Stream> {
+        self.over(Tcp.dial(address).await?, address).await
     }
 
     fn drive(&self, connection: Connection<TokioIo<Stream>, Full<Bytes>>) {

@@ -62,6 +62,7 @@ async fn back_up(place: &Place, name: &PlaceName, way: &Way, rng: &mut SmallRng)
         buckets: Vec::new(),
         keep: None,
         restart: false,
+        full: false,
         run: Some("sim".into()),
         parts: Some(8),
         parallel: 2,
@@ -131,7 +132,7 @@ async fn trouble(mut sim: Sim, seed: u64, go: Rc<Cell<bool>>) -> Sim {
 async fn tell(seed: u64, folder: &Path) -> (u32, u32, usize) {
     let mut rng = SmallRng::seed_from_u64(seed);
     let name = PlaceName::Folder(folder.to_owned());
-    let place = name.open(true).expect("a folder");
+    let place = name.open(true, PATIENCE).await.expect("a folder");
     let mut first = Sim::new(seed, 3, &["storage.memtable_bytes=64KiB"]);
     first.weather.set(Conditions { loss_permille: 5, delay_ms: 3, ..Conditions::default() });
     first.form(3).await;

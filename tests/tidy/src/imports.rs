@@ -255,6 +255,8 @@ const CLI: &[Row] = &[
     (
         "backup",
         &[
+            "harmless",
+            "credentials",
             "failure",
             "output",
             "client",

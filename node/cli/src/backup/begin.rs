@@ -1,4 +1,4 @@
-//! How a backup begins: where an interrupted one was, or anew, with what is known of the ones before.
+//! How a backup begins: where an interrupted one was, or from the start, with what earlier ones of its series hold.
 //!
 //! Each run writes under a name of its own, so that two at once make two good backups. One that goes on takes over the parts
 //! that are done, and the time at which they were begun: it promises what was acknowledged before that. So an interrupted one
@@ -8,12 +8,13 @@ use std::collections::BTreeMap;
 
 use kvasir_core::admin_api::BucketList;
 
+use super::Create;
+use super::catalog::{self, Catalog};
 use super::create::{PAGE, buckets, wanted};
-use super::keep;
 use super::lines::FILE_BYTES;
 use super::manifest::{self, BACKUPS, FORMAT, Manifest, Named, Piece, UNFINISHED};
 use super::place::Place;
-use super::{Create, answer};
+use super::retention;
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::now_ms;
@@ -27,98 +28,93 @@ const LINE_BYTES: u64 = 100;
 /// How old an interrupted backup may be to be gone on with by whoever says nothing of it.
 const RECENT_MS: u64 = 3_600_000;
 
-/// A backup as it stands before its next part.
+/// What a run takes over from earlier ones.
 pub struct Begun {
-    pub name: String,
-    pub manifest: Manifest,
     /// Parts that were read before: good where nothing in them has changed.
     pub base: BTreeMap<(Option<String>, u32), Piece>,
-    /// The interrupted one that it goes on with.
-    pub earlier: Option<Earlier>,
+    /// The interrupted runs that it resumes.
+    pub resumed: Vec<Named>,
 }
 
-/// An interrupted backup that was taken over.
-pub struct Earlier {
-    name: String,
-    saved_ms: u64,
-}
-
-impl Earlier {
-    /// Removes its mark, unless it still works and saved more since.
+impl Begun {
+    /// Removes the manifests of the resumed runs, unless one has saved progress since. Their files stay for a while, as
+    /// such a run may be alive all the same.
     ///
     /// # Errors
     /// The place cannot be read or changed.
-    pub async fn forget(self, place: &Place) -> Result<(), Failure> {
-        let now = manifest::load(place, UNFINISHED, &self.name).await?;
-        match now.filter(|now| now.saved_ms == self.saved_ms) {
-            Some(_) => place.delete(&manifest::path(UNFINISHED, &self.name)).await,
-            None => Ok(()),
+    pub async fn forget_resumed(self, place: &Place) -> Result<(), Failure> {
+        for Named { name, manifest } in self.resumed {
+            let dead_ms = manifest.saved_ms + retention::STALE_MS;
+            if catalog::load(place, UNFINISHED, &name).await? == Some(Ok(manifest)) {
+                retention::remove(place, UNFINISHED, &name, dead_ms).await?;
+            }
         }
+        Ok(())
     }
 }
 
-/// The backup that was interrupted, or a new one. Its mark is in the place: from then on nobody removes what it needs.
-///
-/// # Errors
-/// The place or the cluster cannot be read.
-pub async fn begin(arguments: &Create, place: &Place, client: &Client) -> Result<Begun, Failure> {
+/// The manifest of a backup that begins now.
+pub fn new_manifest(arguments: &Create, cluster: BucketList) -> Manifest {
     let mut only = arguments.buckets.clone();
     only.sort();
     only.dedup();
     let now_ms = now_ms();
-    let manifest = Manifest {
+    Manifest {
         format: FORMAT,
         id: format!("{:016x}", rand::random::<u64>()),
         kvasir: env!("CARGO_PKG_VERSION").to_owned(),
+        cluster: cluster.cluster,
         run: arguments.run.clone(),
         started_ms: now_ms,
         saved_ms: now_ms,
         only,
         parts: 1,
-        defaults: Default::default(),
-        settings: BTreeMap::new(),
+        defaults: cluster.defaults,
+        settings: cluster.buckets,
         pieces: Vec::new(),
-    };
-    let mark = manifest::path(UNFINISHED, &name_of(&manifest));
-    place.put(&mark, manifest.text().into()).await?;
-    let begun = prepare(arguments, (place, client), manifest).await;
-    // One that did not begin, or goes on under an earlier time, has no use for it.
-    if begun.as_ref().map_or(true, |begun| manifest::path(UNFINISHED, &begun.name) != mark) {
-        place.delete(&mark).await?;
     }
-    begun
 }
 
-async fn prepare(
+/// Finds what can be resumed or reused. `manifest` is in `unfinished/` already, so nobody deletes what is found.
+///
+/// # Errors
+/// The place or the cluster cannot be read.
+pub async fn begin(
     arguments: &Create,
-    (place, client): (&Place, &Client),
-    mut manifest: Manifest,
+    (client, place): (&Client, &Place),
+    manifest: &mut Manifest,
 ) -> Result<Begun, Failure> {
-    let held: BucketList = answer(client, "/v1/buckets").await?;
-    (manifest.defaults, manifest.settings) = (held.defaults, held.buckets);
-    let complete = newest(place, &manifest.only).await?;
-    let mut others = manifest::load_all(place, UNFINISHED).await?;
-    others.retain(|one| one.manifest.id != manifest.id && one.manifest.only == manifest.only);
+    let complete = newest(place, manifest).await?;
+    let mut others = Catalog::load(place, UNFINISHED).await?.good;
+    others.retain(|one| one.manifest.id != manifest.id && one.manifest.same_series(manifest));
     let since = complete.as_ref().map_or(0, |complete| complete.started_ms);
-    let goes_on = |one: &Named| !arguments.restart && goes_on(&one.manifest, &manifest, since);
-    let earlier = others.iter().rposition(goes_on).map(|at| others.remove(at));
-    match &earlier {
+    let resumable = others.iter().filter(|one| {
+        let wanted = !(arguments.restart || arguments.full && one.manifest.reused_bytes() > 0);
+        wanted && goes_on(&one.manifest, manifest, since)
+    });
+    let mut resumed = Vec::new();
+    match resumable.max_by_key(|one| (one.manifest.started_ms, one.manifest.saved_ms)) {
         Some(Named { name, manifest: done }) => {
-            eprintln!("going on with backup {name} after {} keys", output::grouped(done.keys()));
+            eprintln!("resuming backup {name} after {} keys", output::grouped(done.keys()));
+            let announced = manifest::path(UNFINISHED, &manifest.name());
             (manifest.started_ms, manifest.parts) = (done.started_ms, done.parts);
             manifest.pieces.clone_from(&done.pieces);
-            let mark = manifest::path(UNFINISHED, &name_of(&manifest));
-            place.put(&mark, manifest.text().into()).await?;
+            let path = manifest::path(UNFINISHED, &manifest.name());
+            place.put(&path, manifest::seal(manifest)).await?;
+            if announced != path {
+                place.delete(&announced).await?;
+            }
+            (resumed, others) =
+                others.into_iter().partition(|one| one.manifest.started_ms == manifest.started_ms);
         }
-        None => manifest.parts = cut(arguments, client, &manifest, complete.as_ref()).await?,
+        None => manifest.parts = cut(arguments, client, manifest, complete.as_ref()).await?,
     }
     let mut known: Vec<_> = others.into_iter().map(|one| one.manifest).chain(complete).collect();
     // Of a part the latest is kept: an older state is likely to be over.
     known.sort_by_key(|one| one.started_ms);
-    let known = known.into_iter().filter(|one| one.parts == manifest.parts);
+    let known = known.into_iter().filter(|one| !arguments.full && one.parts == manifest.parts);
     let base = known.flat_map(|one| one.pieces).map(|piece| (piece.place(), piece)).collect();
-    let earlier = earlier.map(|one| Earlier { name: one.name, saved_ms: one.manifest.saved_ms });
-    Ok(Begun { name: name_of(&manifest), manifest, base, earlier })
+    Ok(Begun { base, resumed })
 }
 
 /// Into how many parts the ring is cut: as for the last backup, unless there is far more or less by now.
@@ -142,19 +138,17 @@ fn goes_on(interrupted: &Manifest, new: &Manifest, since: u64) -> bool {
     interrupted.run == new.run
         && interrupted.started_ms > since
         && !interrupted.pieces.is_empty()
-        && !keep::is_stale(interrupted.saved_ms, new.started_ms)
+        && !retention::is_stale(interrupted.saved_ms, new.started_ms)
         && (new.run.is_some() || is_recent)
 }
 
-/// Names sort by time, and no two runs have the same.
-fn name_of(manifest: &Manifest) -> String {
-    format!("{}-{}", manifest::time_of(manifest.started_ms), &manifest.id[..4])
-}
-
-async fn newest(place: &Place, only: &[String]) -> Result<Option<Manifest>, Failure> {
-    for name in manifest::names(place, BACKUPS).await?.into_iter().rev() {
-        let manifest = manifest::load(place, BACKUPS, &name).await?;
-        if let Some(manifest) = manifest.filter(|manifest| manifest.only == only) {
+/// The newest complete backup of the same series.
+async fn newest(place: &Place, new: &Manifest) -> Result<Option<Manifest>, Failure> {
+    let names = catalog::names(place, BACKUPS).await?;
+    for name in names.iter().rev().filter(|name| manifest::is_backup_name(name)) {
+        if let Some(Ok(manifest)) = catalog::load(place, BACKUPS, name).await?
+            && manifest.same_series(new)
+        {
             return Ok(Some(manifest));
         }
     }
@@ -191,6 +185,7 @@ mod tests {
             format: FORMAT,
             id: "0123".into(),
             kvasir: "0".into(),
+            cluster: None,
             run: run.map(str::to_owned),
             started_ms,
             saved_ms: started_ms,
@@ -212,6 +207,6 @@ mod tests {
         assert!(!goes_on(&begun(1_000, Some("a")), &begun(soon, None), 0));
         let empty = Manifest { pieces: Vec::new(), ..begun(1_000, None) };
         assert!(!goes_on(&empty, &begun(soon, None), 0), "nothing is gained, and time was lost");
-        assert_eq!(name_of(&begun(1_766_464_200_000, None)), "2025-12-23T04-30-00.000Z-0123");
+        assert_eq!(begun(1_766_464_200_000, None).name(), "2025-12-23T04-30-00.000Z-0123");
     }
 }

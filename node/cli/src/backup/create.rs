@@ -1,7 +1,7 @@
 //! `kvasir backup create`: the keys of a cluster into a place, part by part.
 //!
 //! The ring is cut into equal parts, and each is read at a quorum, a few side by side. A part in which nothing has changed
-//! since it was read before is not read again: its files are named once more. What is done is noted in the place now and
+//! since it was read before is not read again: its files are checked and named once more. What is done is noted in the place now and
 //! then, so that the next run goes on after an interruption (`begin.rs`). The manifest comes last.
 //!
 //! Nodes say with each page how long to rest: where clients are served, the backup takes a fifth of the time.
@@ -11,16 +11,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
+use kvasir_core::admin_api::BucketList;
 use kvasir_core::date::rfc3339;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::begin::{Begun, begin};
-use super::keep;
-use super::lines::Writer;
+use super::begin::{Begun, begin, new_manifest};
+use super::catalog::Catalog;
+use super::lines::{Writer, fetch};
 use super::manifest::{self, BACKUPS, DATA, DataFile, Manifest, Piece, UNFINISHED};
 use super::place::Place;
 use super::report::Report;
-use super::{Create, interrupted};
+use super::{Create, cluster_state, interrupted, retention, unless};
 use crate::client::Client;
 use crate::failure::{Exit, Failure};
 use crate::now_ms;
@@ -35,6 +36,8 @@ const TICK: Duration = Duration::from_millis(250);
 /// What is done is noted as often as this, or so seldom that it takes a fiftieth of the time.
 const SAVE_EVERY: Duration = Duration::from_secs(2);
 const SAVE_SHARE: u32 = 50;
+/// How long a run that failed or was interrupted tries to record its progress.
+const LAST_SAVE: Duration = Duration::from_secs(2);
 
 /// Makes a backup.
 pub async fn create(arguments: &Create) -> Result<Exit, Failure> {
@@ -46,10 +49,12 @@ pub async fn create(arguments: &Create) -> Result<Exit, Failure> {
         ..Report::default()
     };
     report.started = rfc3339(now_ms());
+    let mut stop = std::pin::pin!(interrupted());
+    report.begin(arguments.report.as_deref())?;
     let outcome = async {
-        let place = arguments.place.open(true)?;
         let client = arguments.target.client(arguments.timeout, true)?;
-        write(arguments, (&client, &place), interrupted(), &mut report).await
+        let place = unless(&mut stop, arguments.place.open(true, arguments.timeout)).await?;
+        write(arguments, (&client, &place), stop, &mut report).await
     };
     let outcome = outcome.await;
     let told = (arguments.target.output, arguments.report.as_deref());
@@ -66,37 +71,135 @@ pub async fn write(
     stop: impl Future<Output = ()>,
     report: &mut Report,
 ) -> Result<(), Failure> {
-    let Begun { name, mut manifest, base, earlier } = begin(arguments, place, client).await?;
-    report.backup = Some(name.clone());
-    report.started = rfc3339(manifest.started_ms);
+    let mut stop = std::pin::pin!(stop);
+    let cluster = unless(&mut stop, cluster_state(client)).await?;
+    refuse_during_restore(&cluster, &arguments.buckets)?;
+    let mut manifest = new_manifest(arguments, cluster);
+    let outcome = unless(&mut stop, copy(arguments, (client, place), &mut manifest)).await;
+    let name = manifest.name();
+    if outcome.is_ok() || !manifest.pieces.is_empty() {
+        report.describe(&name, &manifest);
+        report.count(&manifest);
+    }
+    if outcome.is_err() {
+        let leave = async {
+            match manifest.pieces.is_empty() {
+                true => retention::remove(place, UNFINISHED, &name, 0).await,
+                false => save(place, &mut manifest).await.map(drop),
+            }
+        };
+        // The place may be what failed; what was saved before holds then.
+        drop(tokio::time::timeout(LAST_SAVE, leave).await);
+    }
+    let begun = outcome?;
+    manifest.pieces.sort_by_key(Piece::place);
+    manifest.saved_ms = now_ms();
+    place.put(&manifest::path(BACKUPS, &name), manifest::seal(&manifest)).await?;
+    place.delete(&manifest::path(UNFINISHED, &name)).await?;
+    for bucket in &manifest.only {
+        let mut pieces =
+            manifest.pieces.iter().filter(|piece| piece.bucket.as_ref() == Some(bucket));
+        if pieces.all(|piece| piece.files.is_empty()) {
+            report.warn(format!("bucket `{bucket}` holds no keys: check its name"));
+        }
+    }
+    begun.forget_resumed(place).await?;
+    unless(stop, prune(place, &manifest, arguments.keep, report)).await
+}
+
+fn refuse_during_restore(cluster: &BucketList, only: &[String]) -> Result<(), Failure> {
+    let mut locks = cluster.restores.0.values();
+    match locks.find(|lock| only.is_empty() || only.iter().any(|name| lock.locks(name.as_bytes())))
+    {
+        None => Ok(()),
+        Some(lock) => Err(Failure::new(
+            Exit::Unavailable,
+            format!("no backup was made: {lock} is unfinished"),
+            "wait for it, resume it with `kvasir backup restore`, or give it up with `kvasir backup abandon`",
+        )),
+    }
+}
+
+/// Fills the manifest with all parts.
+async fn copy(
+    arguments: &Create,
+    (client, place): (&Client, &Place),
+    manifest: &mut Manifest,
+) -> Result<Begun, Failure> {
+    save(place, manifest).await?;
+    let begun = begin(arguments, (client, place), manifest).await?;
     let run = Run {
         client,
         place,
-        name: &name,
+        name: &manifest.name(),
         parts: manifest.parts,
-        base: &base,
+        base: &begun.base,
+        resumed: manifest.pieces.iter().map(|piece| (piece.place(), piece.clone())).collect(),
         under_way: RefCell::default(),
-        keys: Cell::new(manifest.keys()),
+        keys: Cell::new(0),
     };
-    let outcome = run.all(&mut manifest, arguments.parallel as usize, stop).await;
-    report.note(&manifest);
-    let before: BTreeSet<_> =
-        base.values().flat_map(|piece| &piece.files).map(|file| &file.name).collect();
-    let reused = manifest.files().filter(|file| before.contains(&file.name));
-    report.reused_bytes = Some(reused.map(|file| file.bytes).sum());
-    outcome?;
-    manifest.pieces.sort_by(|a, b| (&a.bucket, a.part).cmp(&(&b.bucket, b.part)));
-    manifest.saved_ms = now_ms();
-    place.put(&manifest::path(BACKUPS, &name), manifest.text().into()).await?;
-    place.delete(&manifest::path(UNFINISHED, &name)).await?;
-    if let Some(earlier) = earlier {
-        earlier.forget(place).await?;
+    run.all(manifest, arguments.parallel as usize).await?;
+    let BucketList { cluster, buckets, .. } = cluster_state(client).await?;
+    if cluster.as_ref().zip(manifest.cluster.as_ref()).is_some_and(|(now, first)| now != first) {
+        manifest.pieces.clear();
+        let why = "another cluster answers now than when the backup began";
+        return Err(Failure::error(why, "name the nodes of one cluster with --server"));
     }
-    let there = manifest::names(place, BACKUPS).await?;
-    let removed = arguments.keep.map(|keep| keep::beyond(there, keep as usize)).unwrap_or_default();
-    keep::remove(place, &removed, now_ms()).await?;
-    report.removed = Some(removed);
-    Ok(())
+    // A bucket that was declared meanwhile may have keys in the backup.
+    manifest.settings.extend(buckets);
+    check_present(place, manifest).await?;
+    Ok(begun)
+}
+
+/// A long backup may have lost files since it wrote them, to an expiry rule or to `kvasir backup delete`.
+async fn check_present(place: &Place, manifest: &Manifest) -> Result<(), Failure> {
+    let writers: BTreeSet<_> =
+        manifest.files().filter_map(|file| manifest::writer_of(&file.name)).collect();
+    let mut sizes = BTreeMap::new();
+    for writer in writers {
+        let files = place.list(&format!("{DATA}/{writer}")).await?;
+        sizes.extend(files.into_iter().map(|file| (file.name, file.bytes)));
+    }
+    match manifest.files().find(|file| sizes.get(&file.name) != Some(&file.bytes)) {
+        None => Ok(()),
+        Some(file) => Err(Failure::error(
+            format!("{} was removed or changed while the backup ran", file.name),
+            "run the same command again: it rewrites that file",
+        )),
+    }
+}
+
+/// Applies `--keep`, and deletes what removed backups have left.
+async fn prune(
+    place: &Place,
+    made: &Manifest,
+    keep: Option<u32>,
+    report: &mut Report,
+) -> Result<(), Failure> {
+    if let Some(keep) = keep {
+        let all = Catalog::load(place, BACKUPS).await?;
+        all.warnings().for_each(|warning| report.warn(warning));
+        let unknown = all.good.iter().filter(|one| one.manifest.cluster.is_none()).count();
+        if unknown > 0 {
+            report.warn(format!(
+                "--keep spares backups that record no cluster ({unknown} here, from versions before 0.7): remove them \
+                 with `kvasir backup delete`"
+            ));
+        }
+        for name in retention::expired(&all.good, made, keep as usize) {
+            retention::remove(place, BACKUPS, &name, 0).await?;
+            report.removed.get_or_insert_default().push(name);
+        }
+    }
+    retention::sweep(place, now_ms()).await
+}
+
+/// Records what is done; says when to do so again.
+async fn save(place: &Place, manifest: &mut Manifest) -> Result<Instant, Failure> {
+    let begun = Instant::now();
+    manifest.saved_ms = now_ms();
+    place.put(&manifest::path(UNFINISHED, &manifest.name()), manifest::seal(manifest)).await?;
+    Ok(Instant::now() + SAVE_EVERY.max(begun.elapsed() * SAVE_SHARE))
 }
 
 /// The buckets that are listed one by one; none stands for all at once.
@@ -128,6 +231,8 @@ struct Run<'a> {
     parts: u32,
     /// Parts that were read before.
     base: &'a BTreeMap<(Option<String>, u32), Piece>,
+    /// Parts that an interrupted run of this backup has done.
+    resumed: BTreeMap<(Option<String>, u32), Piece>,
     /// How far each part is that is worked on: 0 to 1.
     under_way: RefCell<BTreeMap<usize, f64>>,
     /// Keys that were read, those of earlier runs too.
@@ -135,64 +240,61 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// Brings all parts that are missing into the manifest.
-    async fn all(
-        &self,
-        manifest: &mut Manifest,
-        parallel: usize,
-        stop: impl Future<Output = ()>,
-    ) -> Result<(), Failure> {
+    /// Brings all parts into the manifest.
+    async fn all(&self, manifest: &mut Manifest, parallel: usize) -> Result<(), Failure> {
         let all = buckets(&manifest.only).into_iter();
         let all = all.flat_map(|bucket| (0..self.parts).map(move |part| (bucket.clone(), part)));
-        let all: Vec<_> = all.enumerate().collect();
-        let done: BTreeSet<_> = manifest.pieces.iter().map(Piece::place).collect();
-        let total = all.len();
-        let missing = all.into_iter().filter(|(_, place)| !done.contains(place));
-        let pieces = missing.map(|(number, (bucket, part))| self.piece(number, bucket, part));
+        let mut all: Vec<_> = all.enumerate().collect();
+        // Missing parts come first, so that even a short run makes progress.
+        all.sort_by_key(|(_, part)| self.resumed.contains_key(part));
+        let (total, mut done) = (all.len(), 0.0);
+        let pieces =
+            all.into_iter().map(|(number, (bucket, part))| self.piece(number, bucket, part));
         let mut pieces = stream::iter(pieces).buffer_unordered(parallel);
+        let positions: BTreeMap<_, usize> =
+            manifest.pieces.iter().map(Piece::place).zip(0..).collect();
         let (mut progress, started) = (Progress::new(), Instant::now());
         let (mut ticks, mut due) = (tokio::time::interval(TICK), Instant::now() + SAVE_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut stop = std::pin::pin!(stop);
-        let outcome = loop {
+        loop {
             tokio::select! {
                 biased;
-                () = &mut stop => break Err(Failure::error(
-                    "the backup was interrupted",
-                    "start the same command again: it goes on where it was",
-                )),
                 _ = ticks.tick() => {
-                    let done = manifest.pieces.len() as f64 + self.under_way.borrow().values().sum::<f64>();
+                    let done = done + self.under_way.borrow().values().sum::<f64>();
                     let keys = output::grouped(self.keys.get());
                     progress.show(done / total as f64, started.elapsed(), || format!("{keys} keys"));
                     if Instant::now() >= due {
-                        due = self.save(manifest).await?;
+                        due = save(self.place, manifest).await?;
                     }
                 }
-                piece = pieces.next() => match piece {
-                    None => break Ok(()),
-                    Some(Ok(piece)) => manifest.pieces.push(piece),
-                    Some(Err(failure)) => break Err(failure),
-                },
+                piece = pieces.next() => {
+                    let Some(piece) = piece.transpose()? else { break };
+                    done += 1.0;
+                    match positions.get(&piece.place()) {
+                        Some(at) => manifest.pieces[*at] = piece,
+                        None => manifest.pieces.push(piece),
+                    }
+                }
             }
-        };
-        drop(pieces);
-        progress.end();
-        // The place may be what failed; what was noted before holds then.
-        match (&outcome, manifest.pieces.is_empty()) {
-            (Ok(()), _) => {}
-            (Err(_), false) => drop(self.save(manifest).await),
-            (Err(_), true) => drop(self.place.delete(&manifest::path(UNFINISHED, self.name)).await),
         }
-        outcome
+        progress.end();
+        Ok(())
     }
 
-    /// Notes what is done; says when to do so again.
-    async fn save(&self, manifest: &mut Manifest) -> Result<Instant, Failure> {
-        let begun = Instant::now();
-        manifest.saved_ms = now_ms();
-        self.place.put(&manifest::path(UNFINISHED, self.name), manifest.text().into()).await?;
-        Ok(Instant::now() + SAVE_EVERY.max(begun.elapsed() * SAVE_SHARE))
+    /// Whether all files of a part still have their checksums. If so, its keys count as read.
+    async fn reuse(&self, piece: &Piece) -> Result<bool, Failure> {
+        for file in &piece.files {
+            match fetch(self.place, file).await {
+                Ok(_) => {}
+                Err(failure) if failure.exit == Exit::Unavailable => return Err(failure),
+                Err(failure) => {
+                    eprintln!("warning: {}; its keys are read again", failure.message);
+                    return Ok(false);
+                }
+            }
+        }
+        self.keys.set(self.keys.get() + piece.files.iter().map(|file| file.keys).sum::<u64>());
+        Ok(true)
     }
 
     /// One part: its files, or those of the backup before if nothing in it has changed.
@@ -202,21 +304,22 @@ impl Run<'_> {
         bucket: Option<String>,
         part: u32,
     ) -> Result<Piece, Failure> {
-        let before = self.base.get(&(bucket.clone(), part));
-        let known = before.and_then(|piece| piece.state.as_deref());
+        if let Some(done) = self.resumed.get(&(bucket.clone(), part))
+            && self.reuse(done).await?
+        {
+            return Ok(done.clone());
+        }
+        let mut before = self.base.get(&(bucket.clone(), part));
         let wanted = wanted(bucket.as_deref(), Part { index: part, of: self.parts });
         let (mut files, mut writer) = (Vec::new(), Writer::new());
         let (mut state, mut cursor) = (None, None);
         loop {
-            let known = known.filter(|_| cursor.is_none());
+            let known = before.and_then(|piece| piece.state.as_deref());
             let got = ask(self.client, &wanted, (cursor.as_deref(), PAGE), known).await?;
-            let mut page = match (got.page, before) {
+            let mut page = match (got.page, before.take()) {
                 (Some(page), _) => page,
-                (None, Some(before)) => {
-                    let keys: u64 = before.files.iter().map(|file| file.keys).sum();
-                    self.keys.set(self.keys.get() + keys);
-                    return Ok(before.clone());
-                }
+                (None, Some(before)) if self.reuse(before).await? => return Ok(before.clone()),
+                (None, Some(_)) => continue,
                 (None, None) => {
                     return Err(unreadable(
                         "a node says that something is unchanged which was never read",
@@ -262,7 +365,7 @@ impl Run<'_> {
     }
 
     async fn store(&self, writer: Writer, part: usize, number: usize) -> Result<DataFile, Failure> {
-        let name = format!("{DATA}/{}/{part:05}-{number}.ndjson.gz", self.name);
+        let name = manifest::data_path(self.name, part, number);
         let (bytes, file) = writer.finish(name)?;
         self.place.put(&file.name, bytes).await?;
         Ok(file)

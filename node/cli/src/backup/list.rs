@@ -2,16 +2,18 @@
 
 use std::time::Duration;
 
+use kvasir_core::admin_api::ClusterIdentity;
 use kvasir_core::date::rfc3339;
 use serde::Serialize;
 
 use super::List;
-use super::manifest::{self, BACKUPS, Manifest, Named, UNFINISHED};
+use super::catalog::Catalog;
+use super::manifest::{BACKUPS, Manifest, Named, UNFINISHED};
 use crate::failure::{Exit, Failure};
 use crate::now_ms;
 use crate::output::{self, Format, age, bytes, grouped};
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Row {
     backup: String,
     /// Whether it can be restored.
@@ -23,6 +25,11 @@ struct Row {
     stored_bytes: u64,
     /// The buckets that it is of; none: all.
     buckets: Vec<String>,
+    /// Unknown for backups of versions before 0.7.
+    cluster: Option<ClusterIdentity>,
+    /// Why its manifest cannot be used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
 }
 
 impl Row {
@@ -38,16 +45,24 @@ impl Row {
             value_bytes,
             stored_bytes: manifest.bytes(),
             buckets: manifest.only,
+            cluster: manifest.cluster,
+            error: None,
         }
     }
 }
 
 /// Lists the backups of a place, oldest first.
 pub async fn list(arguments: &List) -> Result<Exit, Failure> {
-    let (place, now) = (arguments.place.open(false)?, now_ms());
+    let (place, now) = (arguments.storage.open().await?, now_ms());
     let (mut rows, mut ages) = (Vec::new(), Vec::new());
     for (folder, complete) in [(BACKUPS, true), (UNFINISHED, false)] {
-        for one in manifest::load_all(&place, folder).await? {
+        let catalog = Catalog::load(&place, folder).await?;
+        for ((name, _), warning) in catalog.bad.iter().zip(catalog.warnings()) {
+            eprintln!("warning: {warning}");
+            ages.push("-".to_owned());
+            rows.push(Row { backup: name.clone(), error: Some(warning), ..Row::default() });
+        }
+        for one in catalog.good {
             ages.push(age(Duration::from_millis(now.saturating_sub(one.manifest.started_ms))));
             rows.push(Row::of(one, complete));
         }
@@ -57,14 +72,20 @@ pub async fn list(arguments: &List) -> Result<Exit, Failure> {
         return Ok(Exit::Ok);
     }
     let cells = rows.iter().zip(ages).map(|(row, age)| {
+        if row.error.is_some() {
+            return [&row.backup, "-", "-", "-", "-", "-", "unusable", "-"]
+                .map(str::to_owned)
+                .to_vec();
+        }
+        let cluster = row.cluster.as_ref().map_or("-".to_owned(), ToString::to_string);
         let buckets =
             if row.buckets.is_empty() { "all".to_owned() } else { row.buckets.join(", ") };
         let state = if row.complete { "complete" } else { "unfinished" };
         let (keys, values, stored) =
             (grouped(row.keys), bytes(row.value_bytes), bytes(row.stored_bytes));
-        vec![row.backup.clone(), age, keys, values, stored, buckets, state.to_owned()]
+        vec![row.backup.clone(), age, keys, values, stored, buckets, state.to_owned(), cluster]
     });
-    let titles = ["BACKUP", "AGE", "KEYS", "VALUES", "STORED", "BUCKETS", "STATE"];
+    let titles = ["BACKUP", "AGE", "KEYS", "VALUES", "STORED", "BUCKETS", "STATE", "CLUSTER"];
     output::say(&output::table(&titles, &[2, 3, 4], cells.collect()))?;
     Ok(Exit::Ok)
 }

@@ -3,6 +3,7 @@
 //! ```text
 //! backups/NAME.json             what a complete backup consists of; written last, so that without it there is none
 //! unfinished/NAME.json          the same of one that is being made, or was interrupted: what is done of it
+//! removed/NAME.json             the files of a removed backup, until they have been deleted
 //! data/NAME/PART-NUMBER.ndjson.gz   keys, one a line, as `kvasir export` writes them, each with its bucket
 //! ```
 //!
@@ -10,17 +11,16 @@
 //! something else.
 //!
 //! A later backup names files of an earlier one where a part of the ring did not change. So a file goes when no backup
-//! names it any more, not when the backup goes that it was written for ([`super::keep`]).
+//! names it any more, not when the backup goes that it was written for ([`super::retention`]).
 
 use std::collections::BTreeMap;
 
+use kvasir_core::admin_api::ClusterIdentity;
 use kvasir_core::date::rfc3339;
 use kvasir_core::ring::{BucketName, BucketSettings};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-
-use super::place::Place;
-use crate::failure::Failure;
 
 /// Version of the files that this version writes, and the newest that it reads.
 pub const FORMAT: u32 = 1;
@@ -28,17 +28,22 @@ pub const FORMAT: u32 = 1;
 pub const BACKUPS: &str = "backups";
 /// Folder of backups that are being made.
 pub const UNFINISHED: &str = "unfinished";
+/// Folder of removed backups whose files are still there.
+pub const REMOVED: &str = "removed";
 /// Folder of keys.
 pub const DATA: &str = "data";
 
 /// One backup.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     pub format: u32,
-    /// Drawn at random: a restore that goes on knows it by this.
+    /// Drawn at random.
     pub id: String,
     /// Version of the command that wrote it.
     pub kvasir: String,
+    /// The cluster that it was read from. Versions before 0.7 did not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<ClusterIdentity>,
     /// What the run was called that wrote it, if it was.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<String>,
@@ -118,12 +123,29 @@ impl Manifest {
         self.files().map(|file| file.bytes).sum()
     }
 
-    /// The same as it is stored.
-    pub fn text(&self) -> Vec<u8> {
-        let mut text = serde_json::to_vec(self).expect("plain data always has a JSON form");
-        let sum = sum(&text);
-        text.extend_from_slice(format!("\n{sum}\n").as_bytes());
-        text
+    /// Bytes of the files that were written for earlier backups. All runs of one backup have its time in their names.
+    pub fn reused_bytes(&self) -> u64 {
+        let own = format!("{DATA}/{}", time_of(self.started_ms));
+        self.files().filter(|file| !file.name.starts_with(&own)).map(|file| file.bytes).sum()
+    }
+
+    /// The name that it was written under. Names sort by time, and no two runs have the same.
+    pub fn name(&self) -> String {
+        format!("{}-{:.4}", time_of(self.started_ms), self.id)
+    }
+
+    /// Whether both are known to be of one cluster and one selection of buckets. Resume, reuse and retention never
+    /// reach beyond a series.
+    pub fn same_series(&self, other: &Self) -> bool {
+        self.cluster.is_some() && self.cluster == other.cluster && self.only == other.only
+    }
+}
+
+/// A selection of buckets, for people.
+pub fn selection(only: &[String]) -> String {
+    match only {
+        [] => "all buckets".to_owned(),
+        only => format!("only {}", only.join(", ")),
     }
 }
 
@@ -142,36 +164,50 @@ pub fn path(folder: &str, name: &str) -> String {
     format!("{folder}/{name}.json")
 }
 
-/// The names of all backups in a folder, oldest first.
-///
-/// # Errors
-/// The place cannot be read.
-pub async fn names(place: &Place, folder: &str) -> Result<Vec<String>, Failure> {
-    let files = place.list(folder).await?;
-    let name = |file: &str| {
-        let name = file.strip_prefix(folder)?.strip_prefix('/')?.strip_suffix(".json")?;
-        (!name.contains('/')).then(|| name.to_owned())
-    };
-    let mut names: Vec<_> = files.iter().filter_map(|file| name(&file.name)).collect();
-    // The ending is a part of the order of files.
-    names.sort();
-    Ok(names)
+/// Whether a name has the form of [`Manifest::name`].
+pub fn is_backup_name(name: &str) -> bool {
+    const FORM: &str = "9999-99-99T99-99-99.999Z-ffff";
+    name.len() == FORM.len()
+        && name.bytes().zip(FORM.bytes()).all(|(byte, form)| match form {
+            b'9' => byte.is_ascii_digit(),
+            b'f' => byte.is_ascii_hexdigit(),
+            _ => byte == form,
+        })
 }
 
-/// Reads the manifest of a backup; none where there is none.
-///
-/// # Errors
-/// The place cannot be read, or the manifest is damaged or of a later version.
-pub async fn load(place: &Place, folder: &str, name: &str) -> Result<Option<Manifest>, Failure> {
-    let path = path(folder, name);
-    let Some(text) = place.get(&path).await? else { return Ok(None) };
-    read(&text).map(Some).map_err(|why| {
-        let next = "remove it by `kvasir backup delete`, and restore another one";
-        Failure::error(format!("{path} {why}"), next)
-    })
+/// The name of a data file.
+pub fn data_path(backup: &str, part: usize, number: usize) -> String {
+    format!("{DATA}/{backup}/{part:05}-{number}.ndjson.gz")
 }
 
-fn read(text: &[u8]) -> Result<Manifest, String> {
+/// The backup that wrote a data file; none for every name that [`data_path`] does not make.
+pub fn writer_of(file: &str) -> Option<&str> {
+    let (backup, rest) = file.strip_prefix(DATA)?.strip_prefix('/')?.split_once('/')?;
+    let (part, number) = rest.strip_suffix(".ndjson.gz")?.split_once('-')?;
+    let made = data_path(backup, part.parse().ok()?, number.parse().ok()?);
+    (is_backup_name(backup) && made == file).then_some(backup)
+}
+
+/// Why a manifest cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Unusable {
+    #[error("is damaged: its checksum does not match")]
+    Damaged,
+    /// It may be a good backup for a later version or another user.
+    #[error("is unreadable: {0}")]
+    Unreadable(String),
+}
+
+/// One line of JSON, and its checksum.
+pub fn seal(value: &impl Serialize) -> bytes::Bytes {
+    let mut text = serde_json::to_vec(value).expect("plain data always has a JSON form");
+    let sum = sum(&text);
+    text.extend_from_slice(format!("\n{sum}\n").as_bytes());
+    text.into()
+}
+
+/// Reads what [`seal`] wrote.
+pub fn unseal<T: DeserializeOwned>(text: &[u8]) -> Result<T, Unusable> {
     #[derive(Deserialize)]
     struct Version {
         format: u32,
@@ -179,29 +215,16 @@ fn read(text: &[u8]) -> Result<Manifest, String> {
     let mut lines = text.split(|byte| *byte == b'\n');
     let (line, sealed) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
     if sum(line).as_bytes() != sealed {
-        return Err("is damaged: its bytes are not those that were written".into());
+        return Err(Unusable::Damaged);
     }
-    let unknown = |error: serde_json::Error| format!("is no manifest of a backup: {error}");
+    let unknown = |error: serde_json::Error| Unusable::Unreadable(error.to_string());
     let Version { format } = serde_json::from_slice(line).map_err(unknown)?;
     match format {
         FORMAT => serde_json::from_slice(line).map_err(unknown),
-        _ => Err(format!("has format {format}, and this version of kvasir knows {FORMAT}")),
+        _ => Err(Unusable::Unreadable(format!(
+            "it has format {format}, and this version of kvasir knows {FORMAT}"
+        ))),
     }
-}
-
-/// All backups in a folder, oldest first.
-///
-/// # Errors
-/// As [`load`].
-pub async fn load_all(place: &Place, folder: &str) -> Result<Vec<Named>, Failure> {
-    let mut all = Vec::new();
-    for name in names(place, folder).await? {
-        // One may go while the others are read.
-        if let Some(manifest) = load(place, folder, &name).await? {
-            all.push(Named { name, manifest });
-        }
-    }
-    Ok(all)
 }
 
 #[cfg(test)]
@@ -215,6 +238,7 @@ mod tests {
             id: "a".into(),
             kvasir: "0.4.0".into(),
             run: None,
+            cluster: None,
             started_ms: 5,
             saved_ms: 6,
             only: vec!["b".into()],
@@ -228,7 +252,8 @@ mod tests {
                 files: Vec::new(),
             }],
         };
-        let text = manifest.text();
+        let text = seal(&manifest).to_vec();
+        let read = |text: &[u8]| unseal::<Manifest>(text).map_err(|why| why.to_string());
         assert_eq!(read(&text), Ok(manifest.clone()));
         for at in 0..text.len() - 1 {
             let mut flipped = text.clone();
@@ -236,12 +261,23 @@ mod tests {
             assert!(read(&flipped).unwrap_err().contains("damaged"), "{at}");
         }
         let later = Manifest { format: FORMAT + 1, ..manifest };
-        assert!(read(&later.text()).unwrap_err().contains("has format 2"));
+        assert!(read(&seal(&later)).unwrap_err().contains("has format 2"));
     }
 
     #[test]
     fn names_sort_by_time() {
         assert_eq!(time_of(1_766_464_200_000), "2025-12-23T04-30-00.000Z");
         assert!(time_of(1_766_464_200_000) < time_of(1_766_464_200_001));
+    }
+
+    #[test]
+    fn only_generated_names_count_as_data_files() {
+        let name = "2025-12-23T04-30-00.000Z-0a1f";
+        assert_eq!(writer_of(&data_path(name, 7, 12)), Some(name));
+        for other in ["7-1.ndjson.gz", "00007-1.ndjson.gz.bak", "../00007-1.ndjson.gz", "notes.txt"]
+        {
+            assert_eq!(writer_of(&format!("data/{name}/{other}")), None, "{other}");
+        }
+        assert_eq!(writer_of(&data_path("..", 7, 1)), None);
     }
 }

@@ -3,14 +3,17 @@
 //! What a backup promises, and how to rehearse a restore, stands in BACKUP.md. How it lies in its place: `manifest.rs`.
 
 mod begin;
+mod catalog;
 pub mod create;
-mod keep;
 mod lines;
 mod list;
+mod lock;
 mod manifest;
 pub mod place;
 pub mod report;
 pub mod restore;
+mod retention;
+mod select;
 mod send;
 mod verify;
 
@@ -18,18 +21,19 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use serde::de::DeserializeOwned;
+use kvasir_core::admin_api::BucketList;
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::client::{Ask, Client};
 use super::failure::{Exit, Failure};
 use super::output::Format;
 use super::{Target, duration, now_ms, output};
-use manifest::{BACKUPS, Named, UNFINISHED};
+use manifest::{BACKUPS, UNFINISHED};
 use place::{Place, PlaceName};
 
 const PLACES: &str = "A place is a folder, or s3://BUCKET/PREFIX on any storage that speaks S3. How to reach that comes from the
 environment, as for other tools of it: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN or AWS_PROFILE,
-AWS_REGION, AWS_ENDPOINT_URL, AWS_CA_BUNDLE.";
+AWS_REGION, AWS_ENDPOINT_URL, AWS_CA_BUNDLE, HTTPS_PROXY; and from ~/.aws/credentials and ~/.aws/config.";
 
 /// Backups of a cluster.
 #[derive(Debug, Clone, Subcommand)]
@@ -42,6 +46,8 @@ pub enum BackupWord {
     Verify(Verify),
     /// Write the keys of a backup into a new cluster or an unused bucket
     Restore(Restore),
+    /// Give up an unfinished restore, and open its buckets to clients as they are
+    Abandon(Abandon),
     /// Remove backups and what no other one needs of them
     Delete(Delete),
 }
@@ -54,7 +60,7 @@ pub enum BackupWord {
   kvasir backup create /var/backups/orders --bucket orders
 
 Everything that a quorum acknowledged before the backup began is in it, unless it was replaced, deleted or over since;
-what is written meanwhile may be. What has not changed since the backup before is not read and not written again. A
+what is written meanwhile may be. Unchanged files of the previous backup are checked and reused, unless --full is given. A
 backup that was stopped or killed goes on where it was when the same command runs again within an hour, on any machine,
 and then counts from its first beginning; --restart begins anew.
 
@@ -63,12 +69,15 @@ pub struct Create {
     /// Where to: a folder, or s3://BUCKET/PREFIX
     pub place: PlaceName,
     /// Only this bucket; may be given several times
-    #[arg(long = "bucket", value_name = "NAME")]
+    #[arg(long = "bucket", value_name = "NAME", value_parser = bucket)]
     pub buckets: Vec<String>,
-    /// Afterwards remove the oldest backups of the place, until so many are left
+    /// Afterwards remove all but the newest N backups of this cluster with this selection of buckets
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub keep: Option<u32>,
-    /// Begin anew, though an earlier one was interrupted
+    /// Read everything from the cluster, and reuse no file of an earlier backup
+    #[arg(long)]
+    pub full: bool,
+    /// Start over instead of resuming an interrupted backup
     #[arg(long)]
     pub restart: bool,
     /// Name of this run: it goes on with what a run of the same name left, however long that takes, and with no other
@@ -97,7 +106,8 @@ pub struct Create {
 #[command(after_help = PLACES)]
 pub struct List {
     /// The place
-    pub place: PlaceName,
+    #[command(flatten)]
+    pub storage: Storage,
     /// How the result is written
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub output: Format,
@@ -108,7 +118,8 @@ pub struct List {
 #[command(after_help = format!("Exit code 0: every file is there, as it was written, and can be read to its end.\n\n{PLACES}"))]
 pub struct Verify {
     /// The place
-    pub place: PlaceName,
+    #[command(flatten)]
+    pub storage: Storage,
     /// The backup, as `kvasir backup list` names it; without it, all of them
     pub name: Option<String>,
     /// How the result is written
@@ -126,17 +137,17 @@ pub struct Verify {
 The cluster may have any number of nodes, partitions and copies. Values come back with their types and the time of their
 end, concurrent ones beside each other, and buckets with their settings. All files are checked first. Where there is data
 already nothing is restored, since keys that were deleted after the backup would return. A restore that was stopped or
-killed goes on where it was when the same command runs again, on any machine. Nobody should write to the buckets before
-it is done.
+killed resumes with the same backup when the same command runs again, on any machine. Until it has finished or is
+abandoned (`kvasir backup abandon`), clients of its buckets get a retryable error and no backup of them starts.
 
 {PLACES}"))]
 pub struct Restore {
     /// The place
     pub place: PlaceName,
-    /// The backup, as `kvasir backup list` names it; without it, the newest
+    /// The backup, as `kvasir backup list` names it; without it, the newest that covers all buckets, or those of --bucket
     pub name: Option<String>,
     /// Only this bucket; may be given several times
-    #[arg(long = "bucket", value_name = "NAME")]
+    #[arg(long = "bucket", value_name = "NAME", value_parser = bucket)]
     pub buckets: Vec<String>,
     /// Restore the one bucket under this name
     #[arg(long = "as", value_name = "NAME", requires = "buckets", value_parser = bucket)]
@@ -157,10 +168,44 @@ pub struct Restore {
 #[command(after_help = PLACES)]
 pub struct Delete {
     /// The place
-    pub place: PlaceName,
+    #[command(flatten)]
+    pub storage: Storage,
     /// The backups, as `kvasir backup list` names them
     #[arg(required = true)]
     pub names: Vec<String>,
+}
+
+/// Arguments of `kvasir backup abandon`.
+#[derive(Debug, Clone, Args)]
+#[command(
+    after_help = "No key is deleted: what was restored so far stays. A restore command that is still running fails."
+)]
+pub struct Abandon {
+    /// Only the restore into this bucket; without it, all unfinished restores
+    #[arg(long, value_name = "NAME", value_parser = bucket)]
+    pub bucket: Option<String>,
+    /// How long one request is tried for
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
+    pub timeout: Duration,
+    /// Servers and form of the result
+    #[command(flatten)]
+    pub target: Target,
+}
+
+/// The place of a command that needs no cluster.
+#[derive(Debug, Clone, Args)]
+pub struct Storage {
+    /// A folder, or s3://BUCKET/PREFIX
+    pub place: PlaceName,
+    /// How long one request to S3 is tried for
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
+    pub timeout: Duration,
+}
+
+impl Storage {
+    async fn open(&self) -> Result<Place, Failure> {
+        self.place.open(false, self.timeout).await
+    }
 }
 
 fn parts(number: &str) -> Result<u32, String> {
@@ -190,60 +235,60 @@ pub async fn run(word: &BackupWord) -> Result<Exit, Failure> {
             Err(Failure::usage(message, "restore them one after the other"))
         }
         BackupWord::Restore(arguments) => restore::restore(arguments).await,
+        BackupWord::Abandon(arguments) => lock::abandon(arguments).await,
         BackupWord::Delete(arguments) => delete(arguments).await,
     }
 }
 
 async fn delete(arguments: &Delete) -> Result<Exit, Failure> {
-    let place = arguments.place.open(false)?;
-    let mut there = manifest::names(&place, BACKUPS).await?;
-    there.extend(manifest::names(&place, UNFINISHED).await?);
-    if let Some(unknown) = arguments.names.iter().find(|name| !there.contains(name)) {
-        return Err(unknown_name(unknown));
+    let (place, mut found) = (arguments.storage.open().await?, Vec::new());
+    for name in &arguments.names {
+        let before = found.len();
+        for folder in [UNFINISHED, BACKUPS] {
+            found.extend(catalog::load(&place, folder, name).await?.map(|_| (folder, name)));
+        }
+        if found.len() == before {
+            return Err(select::unknown_name(name));
+        }
     }
-    keep::remove(&place, &arguments.names, now_ms()).await?;
+    for (folder, name) in found {
+        retention::remove(&place, folder, name, 0).await?;
+    }
+    retention::sweep(&place, now_ms()).await?;
     output::say(&format!("removed {}", arguments.names.join(", ")))?;
     Ok(Exit::Ok)
 }
 
-/// The backup of this name, or the newest.
-async fn named(place: &Place, name: Option<&str>) -> Result<Named, Failure> {
-    let newest = || async { Ok::<_, Failure>(manifest::names(place, BACKUPS).await?.pop()) };
-    let name = match name {
-        Some(name) => name.to_owned(),
-        None => newest().await?.ok_or_else(no_backup)?,
-    };
-    match manifest::load(place, BACKUPS, &name).await? {
-        Some(manifest) => Ok(Named { name, manifest }),
-        None => Err(unknown_name(&name)),
+/// Ends at Ctrl-C or SIGTERM. Both are caught from the call on.
+fn interrupted() -> impl Future<Output = ()> {
+    let signals = (signal(SignalKind::interrupt()), signal(SignalKind::terminate()));
+    async move {
+        // Without handlers the signals end the process, which is safe too.
+        let (Ok(mut interrupt), Ok(mut terminate)) = signals else {
+            return std::future::pending().await;
+        };
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
     }
 }
 
-fn unknown_name(name: &str) -> Failure {
-    let next = "`kvasir backup list PLACE` names those that are there";
-    Failure::new(
-        Exit::NotFound,
-        format!("there is no complete backup `{name}` in this place"),
-        next,
-    )
-}
-
-fn no_backup() -> Failure {
-    let next = "check the place; `kvasir backup create PLACE` makes a backup";
-    Failure::new(Exit::NotFound, "there is no complete backup in this place", next)
-}
-
-/// Ends when the user has had enough.
-async fn interrupted() {
-    // Where it cannot be heard, nobody can interrupt.
-    if tokio::signal::ctrl_c().await.is_err() {
-        std::future::pending().await
+/// Does the work, unless `stop` ends first.
+async fn unless<T>(
+    stop: impl Future<Output = ()>,
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    tokio::select! {
+        biased;
+        () = stop => Err(Failure::error("the command was interrupted", "run it again to resume")),
+        done = work => done,
     }
 }
 
-/// What a node answers to a read of JSON.
-async fn answer<T: DeserializeOwned>(client: &Client, target: &str) -> Result<T, Failure> {
-    let reply = client.ask(&Ask::get(target)).await?;
+/// The identity of the cluster, its bucket settings and its restore locks.
+async fn cluster_state(client: &Client) -> Result<BucketList, Failure> {
+    let reply = client.ask(&Ask::get("/v1/buckets")).await?;
     if reply.status != 200 {
         return Err(reply.failure());
     }

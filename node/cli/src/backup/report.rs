@@ -3,10 +3,13 @@
 use std::path::Path;
 use std::time::Duration;
 
+use kvasir_core::admin_api::ClusterIdentity;
+use kvasir_core::date::rfc3339;
 use serde::Serialize;
 
-use super::manifest::Manifest;
+use super::manifest::{Manifest, selection};
 use crate::failure::{Exit, Failure};
+use crate::harmless::escaped;
 use crate::output::{self, Format};
 
 /// Longest report: what Kubernetes keeps of a container that ended.
@@ -19,6 +22,10 @@ pub struct Report {
     pub action: &'static str,
     /// The name of the backup; none where it failed before there was one.
     pub backup: Option<String>,
+    /// The cluster that the backup was read from, if it is known.
+    pub cluster: Option<ClusterIdentity>,
+    /// The buckets that were backed up or restored; empty for all.
+    pub buckets: Vec<String>,
     /// Whether everything was done.
     pub complete: bool,
     pub keys: u64,
@@ -35,16 +42,43 @@ pub struct Report {
     /// Backups that were removed since there were enough newer ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub removed: Option<Vec<String>>,
+    /// What a person should know even after a success.
+    pub warnings: Vec<String>,
     /// Why it failed, and what to do.
     pub error: Option<String>,
 }
 
 impl Report {
-    /// Takes over how much a backup holds.
-    pub fn note(&mut self, manifest: &Manifest) {
+    /// Replaces the result of the previous run, so that a killed command never leaves a success behind.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn begin(&self, file: Option<&Path>) -> Result<(), Failure> {
+        // A pipe or a terminal holds no previous result, and expects one report.
+        let file = file.filter(|file| file.is_file() || !file.exists());
+        file.map_or(Ok(()), |file| self.write(file))
+    }
+
+    /// Prints a warning, and keeps it for the report.
+    pub fn warn(&mut self, warning: String) {
+        eprintln!("warning: {}", escaped(&warning));
+        self.warnings.push(warning);
+    }
+
+    /// Records which backup it is about.
+    pub fn describe(&mut self, name: &str, manifest: &Manifest) {
+        self.backup = Some(name.to_owned());
+        self.cluster.clone_from(&manifest.cluster);
+        self.buckets.clone_from(&manifest.only);
+        self.stored_bytes = manifest.bytes();
+    }
+
+    /// Records what a new backup holds.
+    pub fn count(&mut self, manifest: &Manifest) {
+        self.started = rfc3339(manifest.started_ms);
         self.keys = manifest.keys();
         self.value_bytes = manifest.value_bytes();
-        self.stored_bytes = manifest.bytes();
+        self.reused_bytes = Some(manifest.reused_bytes());
     }
 
     /// Tells how it went, on standard output and in a file if one is named.
@@ -82,7 +116,14 @@ impl Report {
         if let Some(error) = &mut short.error {
             *error = error.chars().take(REPORT_MAX_BYTES / 8).collect();
         }
-        let text = serde_json::to_vec(&short).unwrap_or_default();
+        let mut text = serde_json::to_vec(&short).unwrap_or_default();
+        // The last bucket stays: none would mean all.
+        while text.len() > REPORT_MAX_BYTES
+            && (short.warnings.pop().is_some()
+                || short.buckets.len() > 1 && short.buckets.pop().is_some())
+        {
+            text = serde_json::to_vec(&short).unwrap_or_default();
+        }
         std::fs::write(path, text).map_err(|error| {
             Failure::error(
                 format!("the report cannot be written to {}: {error}", path.display()),
@@ -94,7 +135,10 @@ impl Report {
     /// The report in one line.
     fn sentence(&self) -> String {
         let (keys, values) = (output::grouped(self.keys), output::bytes(self.value_bytes));
-        let name = self.backup.as_deref().unwrap_or_default();
+        let mut name = self.backup.clone().unwrap_or_default();
+        if !self.buckets.is_empty() {
+            name += &format!(" ({})", escaped(&selection(&self.buckets)));
+        }
         let (stored, seconds) = (output::bytes(self.stored_bytes), self.seconds);
         if self.action == "restore" {
             return format!("restored {name}: {keys} keys, {values} of values, in {seconds:.1} s");
@@ -124,7 +168,8 @@ mod tests {
         std::fs::write(&path, "older and longer ".repeat(500)).unwrap();
         let removed =
             Some((0..900).map(|number| format!("2025-12-23T04-30-00Z-{number}")).collect());
-        let report = Report { action: "create", removed, ..Report::default() };
+        let warnings = vec!["w".repeat(100); 90];
+        let report = Report { action: "create", removed, warnings, ..Report::default() };
         let failure = Failure::error("no \u{1F36F} ".repeat(5_000), "wait");
         let told = report.tell(Err(failure), Duration::from_secs(2), (Format::Table, Some(&path)));
         assert!(told.is_err());

@@ -4,56 +4,49 @@
 //! cluster may have any number of nodes, partitions and copies. Into a bucket that holds data nothing is restored: keys
 //! that were deleted since the backup would return.
 //!
-//! While it runs, a mark in the cluster says how far it is. The same command goes on from there, on any machine, and only
-//! where the mark is may there be data.
+//! The buckets are locked from before the check until the last key is there (`lock.rs`). The lock records the backup and
+//! the progress, so the same command resumes the same backup, on any machine.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
-use kvasir_core::admin_api::BucketList;
 use kvasir_core::date::rfc3339;
-use kvasir_core::ring::{BucketName, BucketSettings, SettingsChange};
-use serde::{Deserialize, Serialize};
+use kvasir_core::ring::{
+    BucketName, BucketSettings, RestoreLock, RestoreProgress, RestoreSource, Restores,
+    SettingsChange,
+};
 use tokio::time::Instant;
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::lines::{Reader, fetch};
-use super::manifest::{DataFile, Manifest, Named};
+use super::lock::{self, Held};
+use super::manifest::{DataFile, Manifest, Named, selection};
 use super::place::Place;
 use super::report::Report;
 use super::send::Sender;
-use super::{Restore, answer, interrupted, named, verify};
+use super::{Restore, cluster_state, interrupted, select, unless, verify};
 use crate::client::{Ask, Client, Repeat};
 use crate::failure::{Exit, Failure};
+use crate::harmless::escaped;
 use crate::now_ms;
 use crate::output;
 use crate::pages::{Wanted, page};
 use crate::progress::Progress;
-use crate::values::path;
 
-/// The bucket of the mark.
-const MARKS: &str = "kvasir-restore";
-
-/// How far a restore is.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Mark {
-    /// Files whose keys are all there.
-    files: usize,
-    /// Keys of these that were written, and bytes of their values.
-    keys: u64,
-    value_bytes: u64,
-    /// Buckets that got their settings by it, but for the life of values: what is restored may live longer.
-    #[serde(default)]
-    declared: Vec<BucketName>,
-}
+/// Progress is recorded at most this often: each time is a change of the cluster document.
+const SAVE_EVERY: Duration = Duration::from_secs(5);
 
 /// Restores a backup.
 pub async fn restore(arguments: &Restore) -> Result<Exit, Failure> {
     let (begun, started) = (Instant::now(), rfc3339(now_ms()));
     let mut report = Report { action: "restore", started, ..Report::default() };
+    let mut stop = std::pin::pin!(interrupted());
+    report.begin(arguments.report.as_deref())?;
     let outcome = async {
-        let place = arguments.place.open(false)?;
+        let place = unless(&mut stop, arguments.place.open(false, arguments.timeout)).await?;
         let client = arguments.target.client(arguments.timeout, true)?;
-        bring_back(arguments, (&client, &place), interrupted(), &mut report).await
+        bring_back(arguments, (&client, &place), stop, &mut report).await
     };
     let outcome = outcome.await;
     let told = (arguments.target.output, arguments.report.as_deref());
@@ -70,164 +63,176 @@ pub async fn bring_back(
     stop: impl Future<Output = ()>,
     report: &mut Report,
 ) -> Result<(), Failure> {
-    let Named { name, manifest } = named(place, arguments.name.as_deref()).await?;
-    report.backup = Some(name);
-    report.stored_bytes = manifest.bytes();
-    let target = Target { client, id: &manifest.id, arguments };
-    let files: Vec<&DataFile> = manifest.files().collect();
-    let earlier = target.mark().await?;
-    match &earlier {
-        Some(mark) => {
-            let keys = output::grouped(mark.keys);
-            eprintln!("going on after {keys} keys, where the restore before this one was");
+    let (run, mut stop) = (Run { client, place, arguments }, std::pin::pin!(stop));
+    let (manifest, wanted) = unless(&mut stop, run.plan(report)).await?;
+    let mut held = unless(&mut stop, Held::take(client, &wanted, arguments.timeout)).await?;
+    let restoring = async {
+        if held.lock.progress.is_none() {
+            run.check_unused(&wanted.buckets).await?;
         }
-        None => target.is_unused(&manifest).await?,
+        run.check_files(&manifest, report).await?;
+        run.declare(&manifest).await?;
+        run.write(&manifest, &mut held).await
+    };
+    match unless(stop, restoring).await {
+        Ok(done) => {
+            (report.keys, report.value_bytes) = (done.keys, done.value_bytes);
+            held.release().await
+        }
+        Err(mut failure) => {
+            let untouched = held.lock.progress.is_none() && !held.lock.initial;
+            if !untouched || held.release().await.is_err() {
+                failure.next += "; an unfinished restore keeps its buckets locked until `kvasir backup abandon`";
+            }
+            Err(failure)
+        }
     }
-    let wrong = verify::damage(place, files.clone()).await?;
-    if let Some(why) = wrong.values().next() {
-        return Err(Failure::error(
-            format!("nothing was restored: {why}"),
-            "restore another backup: `kvasir backup verify` says which are whole",
-        ));
-    }
-    let mut mark = earlier.clone().unwrap_or_default();
-    if earlier.is_none() {
-        mark.declared = target.undeclared(&manifest).await?;
-        target.note(&mark).await?;
-    }
-    target.declare(&manifest, &mark.declared).await?;
-    let run = Run { target, place, files, again: earlier.is_some() };
-    let mark = tokio::select! {
-        biased;
-        () = stop => Err(Failure::error(
-            "the restore was interrupted",
-            "start the same command again: it goes on where it was",
-        )),
-        mark = run.all(mark) => mark,
-    }?;
-    (report.keys, report.value_bytes) = (mark.keys, mark.value_bytes);
-    run.target.let_expire(&manifest, &mark.declared).await?;
-    run.target.forget().await
 }
 
-/// Where keys go.
-struct Target<'a> {
+/// A restore under way.
+struct Run<'a> {
     client: &'a Client,
-    /// That of the backup.
-    id: &'a str,
+    place: &'a Place,
     arguments: &'a Restore,
 }
 
-impl Target<'_> {
-    /// A restore of other buckets of the same backup is another one.
-    fn mark_path(&self) -> String {
-        let Restore { buckets, renamed, .. } = self.arguments;
-        let chosen = xxh3_64(format!("{buckets:?} {renamed:?}").as_bytes());
-        path(MARKS.as_bytes(), format!("{}-{chosen:016x}", self.id).as_bytes())
-    }
-
-    /// The mark of an earlier restore of this backup that did not come to its end.
-    async fn mark(&self) -> Result<Option<Mark>, Failure> {
-        let reply = self.client.ask(&Ask::get(self.mark_path() + "?r=quorum")).await?;
-        match reply.status {
-            200 => {}
-            404 => return Ok(None),
-            _ => return Err(reply.failure()),
+impl Run<'_> {
+    /// Picks the backup and says which lock it needs. Changes nothing.
+    async fn plan(&self, report: &mut Report) -> Result<(Manifest, RestoreLock), Failure> {
+        let cluster = cluster_state(self.client).await?;
+        if cluster.cluster.is_none() {
+            let why = "nothing was restored: nodes before 0.7 cannot lock buckets for a restore";
+            return Err(Failure::error(
+                why,
+                "upgrade the nodes, or use the kvasir command of their version",
+            ));
         }
-        serde_json::from_slice(&reply.body).map(Some).map_err(|error| {
-            Failure::error(
-                format!("the mark of an earlier restore cannot be read: {error}"),
-                format!("restore into a new cluster, or remove the marks in bucket `{MARKS}`"),
-            )
-        })
-    }
-
-    async fn note(&self, mark: &Mark) -> Result<(), Failure> {
-        let body = serde_json::to_vec(mark).expect("plain data always has a JSON form");
-        // One mark takes the place of the one before, also where two restores run at once.
-        let reply = self.client.ask(&Ask::get(self.mark_path() + "?r=quorum")).await?;
-        let token = reply.header("x-kvasir-context").map(str::to_owned);
-        let ask = Ask {
-            method: Method::PUT,
-            target: self.mark_path() + "?w=quorum",
-            headers: token.map(|token| ("x-kvasir-context", token)).into_iter().collect(),
-            body: Bytes::from(body),
-            repeat: Repeat::Always,
-        };
-        let reply = self.client.ask(&ask).await?;
-        if reply.status == 204 { Ok(()) } else { Err(reply.failure()) }
-    }
-
-    async fn forget(&self) -> Result<(), Failure> {
-        let (method, target) = (Method::DELETE, self.mark_path() + "?w=quorum");
-        let ask = Ask { method, ..Ask::get(target) };
-        let reply = self.client.ask(&ask).await?;
-        if reply.status == 204 { Ok(()) } else { Err(reply.failure()) }
-    }
-
-    /// Refuses where data would be mixed with what is there.
-    async fn is_unused(&self, manifest: &Manifest) -> Result<(), Failure> {
-        let chosen = if self.arguments.buckets.is_empty() {
-            &manifest.only
-        } else {
-            &self.arguments.buckets
-        };
-        if let Some(foreign) =
-            chosen.iter().find(|name| !manifest.only.is_empty() && !manifest.only.contains(name))
-        {
-            let held = manifest.only.join(", ");
+        let Named { name, manifest } = self.pick(&cluster.restores, report).await?;
+        report.describe(&name, &manifest);
+        let Restore { buckets, renamed, .. } = self.arguments;
+        let only = &manifest.only;
+        if let Some(other) = buckets.iter().find(|name| !only.is_empty() && !only.contains(name)) {
             let message =
-                format!("the backup has no bucket `{foreign}`: it was made of {held} alone");
+                format!("backup {name} has no bucket `{other}`: it holds {}", selection(only));
             return Err(Failure::usage(message, "name one of these by --bucket"));
         }
-        let targets: Vec<Option<&str>> = match &self.arguments.renamed {
-            Some(name) => vec![Some(name)],
-            None if chosen.is_empty() => vec![None],
-            None => chosen.iter().map(|name| Some(&**name)).collect(),
+        if !buckets.is_empty() {
+            report.buckets.clone_from(buckets);
+        }
+        let targets = if renamed.is_some() { renamed.as_slice() } else { &report.buckets };
+        let wanted = RestoreLock {
+            buckets: targets.iter().filter_map(|name| BucketName::new(name.as_bytes())).collect(),
+            source: Some(self.source(&name)),
+            ..RestoreLock::default()
         };
-        for bucket in targets {
-            let wanted = Wanted {
-                bucket: bucket.map(str::to_owned),
-                part: None,
-                prefix: None,
-                r: Some("quorum".to_owned()),
-                sloppy: None,
-                values: false,
-            };
-            let mut cursor = None;
-            loop {
-                let found = page(self.client, &wanted, cursor.as_deref(), 1).await?;
-                if !found.keys.is_empty() {
-                    let (what, next) = match bucket {
-                        Some(bucket) => (
-                            format!("bucket `{bucket}`"),
-                            "--bucket NAME --as OTHER restores into another one",
-                        ),
-                        None => (
-                            "the cluster".to_owned(),
-                            "--bucket NAME restores one that is not used here yet",
-                        ),
-                    };
-                    let why = "and keys that were deleted since the backup would return";
-                    let message = format!("nothing was restored: {what} holds data, {why}");
-                    return Err(Failure::error(
-                        message,
-                        format!("restore into a new cluster; {next}"),
-                    ));
-                }
-                cursor = found.next;
-                if cursor.is_none() {
-                    break;
-                }
+        let resumed = lock::successor(&wanted, &cluster.restores)?.progress;
+        // A restore aimed at a live cluster by mistake must not lock its clients out, even for a moment.
+        if !cluster.restores.0.values().any(|old| wanted.overlaps(old)) {
+            self.check_unused(&wanted.buckets).await?;
+        }
+        let origin = manifest.cluster.as_ref().map(|cluster| format!(" of cluster {cluster}"));
+        let resumed =
+            resumed.map(|done| format!(", resuming after {} keys", output::grouped(done.keys)));
+        let (origin, resumed) = (origin.unwrap_or_default(), resumed.unwrap_or_default());
+        eprintln!(
+            "restoring backup {name}{origin}: {}{resumed}",
+            escaped(&selection(&report.buckets))
+        );
+        Ok((manifest, wanted))
+    }
+
+    fn source(&self, backup: &str) -> RestoreSource {
+        let buckets = self.arguments.buckets.iter().cloned().collect();
+        RestoreSource {
+            backup: backup.to_owned(),
+            buckets,
+            renamed: self.arguments.renamed.clone(),
+        }
+    }
+
+    /// The named backup; else the one that an earlier run of this command has picked; else the newest.
+    async fn pick(&self, locks: &Restores, report: &mut Report) -> Result<Named, Failure> {
+        if let Some(name) = &self.arguments.name {
+            return select::named(self.place, name).await;
+        }
+        let picked = locks.0.values().filter_map(|lock| lock.source.as_ref());
+        for source in picked.filter(|source| **source == self.source(&source.backup)) {
+            match select::named(self.place, &source.backup).await {
+                // It is of another place. If it has written keys, its lock refuses any other backup.
+                Err(failure) if failure.exit == Exit::NotFound => {}
+                found => return found,
             }
+        }
+        select::newest(self.place, &self.arguments.buckets, report).await
+    }
+
+    /// Refuses where data would be mixed with what is there. No bucket stands for all.
+    async fn check_unused(&self, buckets: &BTreeSet<BucketName>) -> Result<(), Failure> {
+        let names =
+            buckets.iter().map(|name| Some(String::from_utf8_lossy(name.as_bytes()).into_owned()));
+        for bucket in names.chain(buckets.is_empty().then_some(None)) {
+            let r = Some("quorum".to_owned());
+            let wanted =
+                Wanted { bucket, part: None, prefix: None, r, sloppy: None, values: false };
+            let mut found = page(self.client, &wanted, None, 1).await?;
+            while found.keys.is_empty() && found.next.is_some() {
+                found = page(self.client, &wanted, found.next.as_deref(), 1).await?;
+            }
+            if found.keys.is_empty() {
+                continue;
+            }
+            let (what, next) = match wanted.bucket {
+                Some(bucket) => (
+                    format!("bucket `{bucket}`"),
+                    "--bucket NAME --as OTHER restores into another one",
+                ),
+                None => (
+                    "the cluster".to_owned(),
+                    "--bucket NAME restores one that is not used here yet",
+                ),
+            };
+            let why = "and keys that were deleted since the backup would return";
+            let message = format!("nothing was restored: {what} holds data, {why}");
+            return Err(Failure::error(message, format!("restore into a new cluster; {next}")));
         }
         Ok(())
     }
 
-    /// The buckets that had settings and have none here. One that has keeps them, as long as it shows siblings, or the last
-    /// write, as it did.
-    async fn undeclared(&self, manifest: &Manifest) -> Result<Vec<BucketName>, Failure> {
-        let here: BucketList = answer(self.client, "/v1/buckets").await?;
+    /// Refuses a damaged backup, and a selected bucket of which it knows nothing.
+    async fn check_files(&self, manifest: &Manifest, report: &mut Report) -> Result<(), Failure> {
+        let checked = verify::check(self.place, manifest.files().collect()).await?;
+        if let Some(why) = checked.damaged.values().next() {
+            return Err(Failure::error(
+                format!("nothing was restored: {why}"),
+                "restore another backup: `kvasir backup verify` says which are whole",
+            ));
+        }
+        let mut empty = report.buckets.clone();
+        empty.retain(|name| !checked.buckets.contains(name.as_bytes()));
+        for name in empty {
+            let declared =
+                manifest.settings.keys().any(|bucket| bucket.as_bytes() == name.as_bytes());
+            if !declared && !manifest.only.contains(&name) {
+                let held: Vec<_> = checked
+                    .buckets
+                    .iter()
+                    .take(20)
+                    .map(|name| String::from_utf8_lossy(name))
+                    .collect();
+                return Err(Failure::new(
+                    Exit::NotFound,
+                    format!("nothing was restored: the backup has no bucket `{name}`"),
+                    format!("check the name; its buckets include [{}]", held.join(", ")),
+                ));
+            }
+            report.warn(format!("the backup has no keys of bucket `{name}`"));
+        }
+        Ok(())
+    }
+
+    /// Gives buckets the settings that they had. One that has settings here keeps them, as long as its mode is the same.
+    async fn declare(&self, manifest: &Manifest) -> Result<(), Failure> {
+        let here = cluster_state(self.client).await?;
         if here.defaults.mode != manifest.defaults.mode {
             return Err(Failure::error(
                 "buckets without settings of their own resolve concurrent writes in another way here than where the \
@@ -237,9 +242,9 @@ impl Target<'_> {
         }
         let mut undeclared = Vec::new();
         for (bucket, settings) in &manifest.settings {
-            let Some(bucket) = self.renamed(bucket) else { continue };
+            let Some(bucket) = self.target(manifest, bucket) else { continue };
             match here.buckets.get(&bucket) {
-                None => undeclared.push(bucket),
+                None => undeclared.push((bucket, settings.clone())),
                 Some(held) if held.mode == settings.mode => {}
                 Some(_) => {
                     return Err(Failure::error(
@@ -249,44 +254,16 @@ impl Target<'_> {
                 }
             }
         }
-        Ok(undeclared)
-    }
-
-    /// Gives these buckets the settings that they had, but for the life of values.
-    async fn declare(&self, manifest: &Manifest, buckets: &[BucketName]) -> Result<(), Failure> {
-        for (bucket, settings) in &manifest.settings {
-            let Some(bucket) = self.renamed(bucket).filter(|bucket| buckets.contains(bucket))
-            else {
-                continue;
-            };
-            let BucketSettings { r, w, durability, sloppy, ttl: _, mode } = settings.clone();
+        for (bucket, BucketSettings { r, w, durability, sloppy, ttl, mode }) in undeclared {
             let change = SettingsChange {
                 r: Some(r),
                 w: Some(w),
                 durability: Some(durability),
                 sloppy: Some(sloppy),
-                ttl: Some(None),
+                ttl: Some(ttl),
                 mode: Some(mode),
             };
             self.set(&bucket, &change).await?;
-        }
-        Ok(())
-    }
-
-    /// From now on values of these buckets live as long as they did there.
-    async fn let_expire(
-        &self,
-        manifest: &Manifest,
-        declared: &[BucketName],
-    ) -> Result<(), Failure> {
-        for (bucket, settings) in
-            manifest.settings.iter().filter(|(_, settings)| settings.ttl.is_some())
-        {
-            if let Some(bucket) = self.renamed(bucket).filter(|bucket| declared.contains(bucket)) {
-                let change =
-                    SettingsChange { ttl: Some(settings.ttl), ..SettingsChange::default() };
-                self.set(&bucket, &change).await?;
-            }
         }
         Ok(())
     }
@@ -313,66 +290,57 @@ impl Target<'_> {
         Err(failure)
     }
 
-    /// Where a bucket goes; none where it is not asked for.
-    fn renamed(&self, bucket: &BucketName) -> Option<BucketName> {
-        let own = String::from_utf8(bucket.as_bytes().to_vec()).ok();
-        if !self.arguments.buckets.is_empty()
-            && !own.is_some_and(|own| self.arguments.buckets.contains(&own))
-        {
-            return None;
-        }
+    /// Where a bucket goes; none if the backup or the restore leaves it out.
+    fn target(&self, manifest: &Manifest, bucket: &BucketName) -> Option<BucketName> {
+        let selects = |only: &[String]| {
+            only.is_empty() || only.iter().any(|name| name.as_bytes() == bucket.as_bytes())
+        };
         let renamed =
             self.arguments.renamed.as_ref().and_then(|name| BucketName::new(name.as_bytes()));
-        Some(renamed.unwrap_or_else(|| bucket.clone()))
+        (selects(&manifest.only) && selects(&self.arguments.buckets))
+            .then(|| renamed.unwrap_or_else(|| bucket.clone()))
     }
-}
 
-/// A restore under way.
-struct Run<'a> {
-    target: Target<'a>,
-    place: &'a Place,
-    files: Vec<&'a DataFile>,
-    /// Whether an earlier one may have written more than its mark says.
-    again: bool,
-}
-
-impl Run<'_> {
     /// Writes the keys of all files that are missing, one file after the other, and fetches the next one meanwhile.
-    async fn all(&self, mut mark: Mark) -> Result<Mark, Failure> {
-        let (mut progress, started, total) = (Progress::new(), Instant::now(), self.files.len());
-        let first = mark.files;
-        let mut next = match self.files.get(first) {
-            Some(file) => Some(fetch(self.place, file).await?),
-            None => None,
+    async fn write(
+        &self,
+        manifest: &Manifest,
+        held: &mut Held<'_>,
+    ) -> Result<RestoreProgress, Failure> {
+        let sender = Sender {
+            client: self.client,
+            only: &self.arguments.buckets,
+            renamed: self.arguments.renamed.as_deref(),
+            repeats: held.lock.progress.is_some(),
+            timeout: self.arguments.timeout,
         };
-        while let Some(bytes) = next.take() {
-            let sender = Sender {
-                client: self.target.client,
-                only: &self.target.arguments.buckets,
-                renamed: self.target.arguments.renamed.as_deref(),
-                repeats: self.again && mark.files == first,
-                timeout: self.target.arguments.timeout,
-            };
-            let lines = Reader::new(&self.files[mark.files].name, bytes);
-            let fetched = async {
-                match self.files.get(mark.files + 1) {
-                    Some(file) => fetch(self.place, file).await.map(Some),
-                    None => Ok(None),
-                }
-            };
-            let before = (mark.files, mark.keys);
+        let mut done = held.lock.progress.unwrap_or_default();
+        held.advance(done).await?;
+        let files: Vec<&DataFile> = manifest.files().collect();
+        let fetched = async |at: usize| match files.get(at) {
+            Some(file) => fetch(self.place, file).await.map(Some),
+            None => Ok(None),
+        };
+        let (mut progress, started, mut saved) = (Progress::new(), Instant::now(), Instant::now());
+        let mut next = fetched(done.files).await?;
+        while let Some(bytes) = next {
+            let lines = Reader::new(&files[done.files].name, bytes);
             let tell = |sent: u64| {
-                let text = || format!("{} keys", output::grouped(before.1 + sent));
-                progress.show(before.0 as f64 / total as f64, started.elapsed(), text);
+                let text = || format!("{} keys", output::grouped(done.keys + sent));
+                progress.show(done.files as f64 / files.len() as f64, started.elapsed(), text);
             };
-            let (sent, file) = futures_util::try_join!(sender.all(lines, tell), fetched)?;
+            let (sent, file) =
+                futures_util::try_join!(sender.all(lines, tell), fetched(done.files + 1))?;
             next = file;
-            mark.files += 1;
-            mark.keys += sent.keys;
-            mark.value_bytes += sent.value_bytes;
-            self.target.note(&mark).await?;
+            done.files += 1;
+            done.keys += sent.keys;
+            done.value_bytes += sent.value_bytes;
+            if saved.elapsed() >= SAVE_EVERY {
+                held.advance(done).await?;
+                saved = Instant::now();
+            }
         }
         progress.end();
-        Ok(mark)
+        Ok(done)
     }
 }

@@ -159,11 +159,9 @@ impl Sender<'_> {
                 let exit = if passing { Exit::Unavailable } else { Exit::Error };
                 let next = told.hint.unwrap_or_else(|| "see `kvasir status`".to_owned());
                 let message = format!("a key was not taken: {} ({})", told.detail, told.status);
-                return Err(Failure::new(
-                    exit,
-                    message,
-                    next + "; the same restore goes on where it was",
-                ));
+                let next = next.trim_end_matches('.');
+                let resume = if passing { "; the same command resumes the restore" } else { "" };
+                return Err(Failure::new(exit, message, format!("{next}{resume}")));
             }
             repeats = true;
             tokio::time::sleep(PAUSE).await;

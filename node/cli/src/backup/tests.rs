@@ -35,7 +35,9 @@ impl Exchange for Node {
         let body = match part {
             None => {
                 let defaults = kvasir_core::ring::BucketSettings::default();
-                serde_json::json!({ "epoch": 1, "defaults": defaults, "buckets": {} })
+                let id = kvasir_core::id::ClusterId::from_bytes([1; 16]);
+                let cluster = serde_json::json!({ "id": id, "name": "c" });
+                serde_json::json!({ "epoch": 1, "cluster": cluster, "defaults": defaults, "buckets": {} })
             }
             Some(part) => serde_json::json!({ "next": null, "progress": 1.0, "keys": [{
                 "bucket": "b", "key": format!("k{part}"), "siblings": 1, "bytes": 1,
@@ -55,6 +57,7 @@ async fn create_in(place: &Place) -> Result<(), Failure> {
         buckets: Vec::new(),
         keep: Some(1),
         restart: false,
+        full: false,
         run: None,
         parts: Some(PARTS),
         parallel: 1,
@@ -76,11 +79,11 @@ async fn create_in(place: &Place) -> Result<(), Failure> {
 
 /// Every backup that there is, each of them whole.
 async fn whole(place: &Place) -> usize {
-    let all = manifest::load_all(place, BACKUPS).await.unwrap();
+    let all = catalog::Catalog::load(place, BACKUPS).await.unwrap().good;
     for one in &all {
         assert_eq!(one.manifest.keys(), u64::from(PARTS), "{}", one.name);
         let files = one.manifest.files().collect();
-        assert!(verify::damage(place, files).await.unwrap().is_empty(), "{}", one.name);
+        assert!(verify::check(place, files).await.unwrap().damaged.is_empty(), "{}", one.name);
     }
     all.len()
 }

@@ -1,15 +1,17 @@
 //! `kvasir backup verify`: whether every file of a backup is there, as it was written, and can be read to its end.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::Verify;
+use super::catalog::Catalog;
 use super::lines::{Reader, fetch};
-use super::manifest::{self, BACKUPS, DataFile, Named};
+use super::manifest::{BACKUPS, DataFile, Named};
 use super::place::Place;
+use super::{Verify, select};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format};
 use crate::progress::Progress;
@@ -29,19 +31,23 @@ struct Verdict {
 
 /// Looks through one backup, or all of them.
 pub async fn verify(arguments: &Verify) -> Result<Exit, Failure> {
-    let place = arguments.place.open(false)?;
-    let chosen = match &arguments.name {
-        Some(name) => vec![super::named(&place, Some(name)).await?],
-        None => manifest::load_all(&place, BACKUPS).await?,
+    let place = arguments.storage.open().await?;
+    let catalog = match &arguments.name {
+        Some(name) => Catalog { good: vec![select::named(&place, name).await?], bad: Vec::new() },
+        None => Catalog::load(&place, BACKUPS).await?,
     };
-    if chosen.is_empty() {
-        return Err(super::no_backup());
+    let chosen = &catalog.good;
+    if chosen.is_empty() && catalog.bad.is_empty() {
+        return Err(select::no_backup());
     }
     let files = chosen.iter().flat_map(|one| one.manifest.files());
     // A file of several backups is read once.
     let files: BTreeMap<&str, &DataFile> = files.map(|file| (&*file.name, file)).collect();
-    let wrong = damage(&place, files.into_values().collect()).await?;
-    let verdicts: Vec<Verdict> = chosen.iter().map(|one| verdict(one, &wrong)).collect();
+    let wrong = check(&place, files.into_values().collect()).await?.damaged;
+    let mut verdicts: Vec<Verdict> = chosen.iter().map(|one| verdict(one, &wrong)).collect();
+    for ((name, _), why) in catalog.bad.iter().zip(catalog.warnings()) {
+        verdicts.push(Verdict { backup: name.clone(), keys: 0, files: 0, damaged: vec![why] });
+    }
     let damaged = verdicts.iter().filter(|verdict| !verdict.damaged.is_empty()).count();
     match arguments.output {
         Format::Json => output::say_json(&verdicts)?,
@@ -51,8 +57,7 @@ pub async fn verify(arguments: &Verify) -> Result<Exit, Failure> {
         0 => Ok(Exit::Ok),
         _ => Err(Failure::error(
             format!("{damaged} of {} backups are damaged", verdicts.len()),
-            "make a new one: `kvasir backup create` writes what is damaged again after `kvasir backup delete` of all \
-             backups that name it",
+            "make a new one with `kvasir backup create`, which reuses no damaged file; then `kvasir backup delete` these",
         )),
     }
 }
@@ -78,42 +83,49 @@ fn sentence(verdict: &Verdict) -> String {
     }
 }
 
-/// What is wrong with which of the files. A place that cannot be read ends it: that says nothing of the files.
-pub async fn damage(
-    place: &Place,
-    files: Vec<&DataFile>,
-) -> Result<BTreeMap<String, String>, Failure> {
+/// What reading data files has shown.
+#[derive(Default)]
+pub struct Checked {
+    /// What is wrong with which file.
+    pub damaged: BTreeMap<String, String>,
+    /// The buckets that have keys in the others.
+    pub buckets: BTreeSet<Bytes>,
+}
+
+/// Reads files to their ends. A place that cannot be read ends it: that says nothing of the files.
+pub async fn check(place: &Place, files: Vec<&DataFile>) -> Result<Checked, Failure> {
     let (total, started, mut progress) = (files.len(), Instant::now(), Progress::new());
-    let mut looked =
-        stream::iter(files.into_iter().map(|file| look(place, file))).buffer_unordered(AT_ONCE);
-    let (mut wrong, mut done) = (BTreeMap::new(), 0);
-    while let Some(found) = looked.next().await {
-        wrong.extend(found?);
+    let reads = files.into_iter().map(async |file| (file, read(place, file).await));
+    let mut reads = stream::iter(reads).buffer_unordered(AT_ONCE);
+    let (mut checked, mut done) = (Checked::default(), 0);
+    while let Some((file, outcome)) = reads.next().await {
+        match outcome {
+            Ok(buckets) => checked.buckets.extend(buckets),
+            Err(failure) if failure.exit == Exit::Unavailable => return Err(failure),
+            Err(failure) => drop(checked.damaged.insert(file.name.clone(), failure.message)),
+        }
         done += 1;
         let text = || format!("{done} of {total} files are checked");
         progress.show(done as f64 / total as f64, started.elapsed(), text);
     }
     progress.end();
-    Ok(wrong)
+    Ok(checked)
 }
 
-async fn look(place: &Place, file: &DataFile) -> Result<Option<(String, String)>, Failure> {
-    let bytes = match fetch(place, file).await {
-        Ok(bytes) => bytes,
-        Err(failure) if failure.exit == Exit::Unavailable => return Err(failure),
-        Err(failure) => return Ok(Some((file.name.clone(), failure.message))),
-    };
+/// The buckets in a sound file.
+async fn read(place: &Place, file: &DataFile) -> Result<BTreeSet<Bytes>, Failure> {
+    let bytes = fetch(place, file).await?;
     let (name, keys) = (file.name.clone(), file.keys);
     let read = tokio::task::spawn_blocking(move || {
-        let (mut lines, mut count) = (Reader::new(&name, bytes), 0);
-        while lines.next()?.is_some() {
+        let (mut lines, mut count, mut buckets) = (Reader::new(&name, bytes), 0, BTreeSet::new());
+        while let Some(pair) = lines.next()? {
+            buckets.extend(pair.bucket);
             count += 1;
         }
         match count == keys {
-            true => Ok(()),
+            true => Ok(buckets),
             false => Err(Failure::error(format!("{name} holds {count} keys, not {keys}"), "")),
         }
     });
-    let read = read.await.unwrap_or_else(|error| Err(Failure::error(error.to_string(), "")));
-    Ok(read.err().map(|failure| (file.name.clone(), failure.message)))
+    read.await.unwrap_or_else(|error| Err(Failure::error(error.to_string(), "")))
 }

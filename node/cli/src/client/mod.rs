@@ -19,7 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use http_body_util::Full;
-use hyper::header::{HOST, HeaderMap, RETRY_AFTER};
+use hyper::header::{HOST, HeaderMap, RETRY_AFTER, WWW_AUTHENTICATE};
 use hyper::{Method, Request, Response, StatusCode};
 use kvasir_client::{Broken, Connections, Dial, Distrust, Tls, Wire};
 use kvasir_core::access::token::BEGINNING;
@@ -148,6 +148,8 @@ pub struct Client {
     preferred: Cell<usize>,
     bounds: Bounds,
     bearer: Option<String>,
+    /// The restore lock that its requests hold.
+    restore: Cell<Option<u64>>,
     /// Whether answers go to programs, which get every text as it came.
     for_programs: bool,
     /// The option that names the servers, for error messages.
@@ -198,7 +200,15 @@ impl Client {
             wants_token: Cell::new(false),
         };
         let slots = servers.into_iter().map(slot).collect();
-        Self { slots, preferred: Cell::new(0), bounds, bearer: None, for_programs: false, option }
+        Self {
+            slots,
+            preferred: Cell::new(0),
+            bounds,
+            bearer: None,
+            restore: Cell::new(None),
+            for_programs: false,
+            option,
+        }
     }
 
     /// The same, with whom to trust and what to show to servers that are asked over TLS.
@@ -231,6 +241,11 @@ impl Client {
         }
         self.bearer = bearer;
         self
+    }
+
+    /// Has all later requests claim this restore lock.
+    pub fn hold_restore(&self, id: Option<u64>) {
+        self.restore.set(id);
     }
 
     /// The same, with answers for programs or for people.
@@ -393,7 +408,10 @@ impl Client {
         let until = deadline.min(Instant::now() + self.bounds.attempt);
         let (request, shown) = (self.request(slot, ask, repeats)?, slot.wants_token.get());
         let mut answer = slot.connections.exchange(request, until).await?;
-        if answer.status() == StatusCode::UNAUTHORIZED && !shown && self.bearer.is_some() {
+        // A list that hides something from anonymous callers asks for the token too.
+        let asks = answer.status() == StatusCode::UNAUTHORIZED
+            || ask.method == Method::GET && answer.headers().contains_key(WWW_AUTHENTICATE);
+        if asks && !shown && self.bearer.is_some() {
             slot.wants_token.set(true);
             answer = slot.connections.exchange(self.request(slot, ask, repeats)?, until).await?;
         }
@@ -421,7 +439,12 @@ impl Client {
         for (name, value) in &ask.headers {
             builder = builder.header(*name, value);
         }
-        if repeats && matches!(ask.method, Method::PUT | Method::POST) {
+        if let Some(id) = self.restore.get() {
+            builder = builder.header("x-kvasir-restore", id);
+        }
+        // Nodes refuse the header when it is given twice.
+        let is_marked = ask.headers.iter().any(|(name, _)| *name == REPEATS);
+        if repeats && !is_marked && matches!(ask.method, Method::PUT | Method::POST) {
             builder = builder.header(REPEATS, "true");
         }
         if let Some(bearer) = self.bearer.as_ref().filter(|_| slot.wants_token.get()) {

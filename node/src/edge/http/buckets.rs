@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use hyper::body::Body;
+use hyper::header::{HeaderValue, WWW_AUTHENTICATE};
 use hyper::http::request::Parts;
 use kvasir_core::admin_api::{BucketAnswer, BucketList};
 use kvasir_core::ring::{BucketName, BucketRefused, RestoreLock, RestoreRefused, SettingsChange};
@@ -109,9 +110,15 @@ pub(super) fn list(
 ) -> Result<Answer, Problem> {
     no_query(head)?;
     let mut all = buckets.list().map_err(|error| problem(&error))?;
+    let before = (all.buckets.len(), all.restores.0.len());
     all.buckets.retain(|bucket, _| shows(bucket.as_bytes()));
     all.restores.0.retain(|_, lock| lock.scope().all(&shows));
-    Ok(json(&all))
+    let mut answer = json(&all);
+    if before != (all.buckets.len(), all.restores.0.len()) {
+        // RFC 9110, 11.6.1: credentials might change the answer. The command line sends its token only when asked.
+        answer.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+    }
+    Ok(answer)
 }
 
 /// Answers a read of one bucket's settings.

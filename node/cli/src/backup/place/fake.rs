@@ -10,7 +10,12 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpListener;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 /// What becomes of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,6 +59,39 @@ impl Fake {
             }
         });
         format!("http://{address}")
+    }
+
+    /// Starts a proxy for the user `u:p` whose tunnel to `localhost:1` leads to the storage, with the certificate in `tls`.
+    pub async fn start_behind_proxy(&self, tls: &std::path::Path) -> std::net::SocketAddr {
+        let chain = vec![CertificateDer::from_pem_file(tls.join("tls.crt")).unwrap()];
+        let key = PrivateKeyDer::from_pem_file(tls.join("tls.key")).unwrap();
+        let config =
+            ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key).unwrap();
+        let (acceptor, storage) = (TlsAcceptor::from(Arc::new(config)), self.start().await);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let mut head = String::new();
+                while !head.ends_with("\r\n\r\n") {
+                    head.push(stream.read_u8().await.unwrap().into());
+                }
+                let status =
+                    if head.starts_with("CONNECT localhost:1 ") && head.contains("Basic dTpw") {
+                        200
+                    } else {
+                        407
+                    };
+                stream.write_all(format!("HTTP/1.1 {status} X\r\n\r\n").as_bytes()).await.unwrap();
+                let Ok(mut outer) = acceptor.accept(stream).await else { continue };
+                let mut inner =
+                    TcpStream::connect(storage.trim_start_matches("http://")).await.unwrap();
+                tokio::spawn(
+                    async move { tokio::io::copy_bidirectional(&mut outer, &mut inner).await },
+                );
+            }
+        });
+        address
     }
 
     async fn answer(self, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, String> {

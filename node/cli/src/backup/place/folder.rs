@@ -9,12 +9,9 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::Entry;
+use super::{Entry, PARTIAL};
 use crate::failure::Failure;
 use crate::state_file::{PRIVATE, beside};
-
-/// Ending of what is being written. None of our names has it.
-const NEW: &str = ".new";
 
 /// A folder that is there.
 #[derive(Debug, Clone)]
@@ -58,22 +55,22 @@ impl Folder {
         let (root, under) = (self.0.clone(), under.to_owned());
         let named = under.clone();
         self.run(&named, "read", move || {
-            let (mut found, mut folders) = (Vec::new(), vec![under]);
-            while let Some(folder) = folders.pop() {
-                let entries = match fs::read_dir(root.join(&folder)) {
-                    Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                    entries => entries?,
-                };
-                for entry in entries {
-                    let entry = entry?;
-                    // Names of ours are plain text; whatever else lies there is not ours.
-                    let Ok(name) = entry.file_name().into_string() else { continue };
-                    let (name, is) = (format!("{folder}/{name}"), entry.metadata()?);
-                    if is.is_dir() {
-                        folders.push(name);
-                    } else if is.is_file() && !name.ends_with(NEW) {
-                        found.push(Entry { name, bytes: is.len() });
+            let entries = match fs::read_dir(root.join(&under)) {
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+                entries => entries?,
+            };
+            let mut found = Vec::new();
+            for entry in entries {
+                let entry = entry?;
+                // Names of ours are plain text; whatever else lies there is not ours.
+                let Ok(name) = entry.file_name().into_string() else { continue };
+                match entry.metadata() {
+                    Ok(is) if is.is_file() => {
+                        found.push(Entry { name: format!("{under}/{name}"), bytes: is.len() })
                     }
+                    Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+                    // Not a file, or another command has just renamed or removed it.
+                    _ => {}
                 }
             }
             Ok(found)
@@ -88,8 +85,9 @@ impl Folder {
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
-            // Its folder goes with the last file in it; one that is not empty stays.
-            let folder = path.parent().filter(|folder| *folder != root);
+            // The folder of one backup goes with its last file. Those above it may have been there before.
+            let folder =
+                path.parent().filter(|folder| *folder != root && folder.parent() != Some(&root));
             folder.map_or(Ok(()), |folder| fs::remove_dir(folder).or(Ok(())))
         })
         .await
@@ -111,7 +109,7 @@ impl Folder {
 fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let folder = path.parent().ok_or_else(|| io::Error::other("it has no folder"))?;
     folders(folder)?;
-    let new = beside(path, NEW);
+    let new = beside(path, PARTIAL);
     let mut file =
         OpenOptions::new().create(true).truncate(true).write(true).mode(PRIVATE).open(&new)?;
     file.write_all(bytes)?;
@@ -122,7 +120,11 @@ fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 fn folders(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path)
+    let path = std::path::absolute(path)?;
+    let missing = path.ancestors().take_while(|folder| !folder.exists()).count();
+    DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
+    // A new folder survives a power loss only once its parent is synced.
+    path.ancestors().skip(1).take(missing).try_for_each(|parent| File::open(parent)?.sync_all())
 }
 
 fn missing(path: &Path, why: &str) -> Failure {
@@ -157,9 +159,10 @@ mod tests {
         folder.put("data/2", "".into()).await.unwrap();
         fs::write(path.join("data/x/3.new"), "half").unwrap();
         let names = |files: Vec<Entry>| files.into_iter().map(|file| file.name).collect::<Vec<_>>();
-        let mut found = names(folder.list("data").await.unwrap());
+        let mut found = names(folder.list("data/x").await.unwrap());
         found.sort();
-        assert_eq!(found, ["data/2", "data/x/1"]);
+        assert_eq!(found, ["data/x/1", "data/x/3.new"]);
+        assert_eq!(names(folder.list("data").await.unwrap()), ["data/2"]);
         assert_eq!(folder.get("data/x/1").await.unwrap().as_deref(), Some(&b"two"[..]));
         assert_eq!(folder.get("data/none").await.unwrap(), None);
         fs::remove_file(path.join("data/x/3.new")).unwrap();

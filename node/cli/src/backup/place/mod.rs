@@ -6,15 +6,22 @@
 #[cfg(test)]
 pub mod fake;
 mod folder;
+mod profile;
+mod proxy;
 pub mod s3;
+mod settings;
 mod wire;
 
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::failure::Failure;
+
+/// Suffix of a file in a folder while it is being written.
+pub const PARTIAL: &str = ".new";
 
 /// A place, by what the user calls it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,14 +71,16 @@ impl FromStr for PlaceName {
 }
 
 impl PlaceName {
-    /// Opens the place, and makes the folder where `make` says so.
+    /// Opens the place, and makes the folder where `make` says so. One request to S3 is tried for `timeout`.
     ///
     /// # Errors
     /// There is none, or nothing says how to reach it.
-    pub fn open(&self, make: bool) -> Result<Place, Failure> {
+    pub async fn open(&self, make: bool, timeout: Duration) -> Result<Place, Failure> {
         match self {
             Self::Folder(path) => folder::Folder::open(path, make).map(Place::Folder),
-            Self::S3 { bucket, prefix } => s3::Storage::open(bucket, prefix).map(Place::S3),
+            Self::S3 { bucket, prefix } => {
+                s3::Storage::open(bucket, prefix, timeout).await.map(Place::S3)
+            }
         }
     }
 }
@@ -99,7 +108,7 @@ impl Place {
         }
     }
 
-    /// All files whose names begin with `under/`, in the order of their names.
+    /// The files directly in the folder `under`, in the order of their names.
     ///
     /// # Errors
     /// The place cannot be read now.

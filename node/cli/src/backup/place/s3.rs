@@ -1,26 +1,20 @@
 //! Backups in a bucket of an S3-compatible storage, by the crate `object_store`.
-//!
-//! Everything about the storage comes from the environment and from the files that other tools of it use, never from the
-//! command line, where everybody on the machine could read it.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::TryStreamExt;
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::path::Path;
-use object_store::{Error, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{BackoffConfig, Error, ObjectStore, ObjectStoreExt, RetryConfig};
 
-use super::Entry;
+use super::settings::{self, Environment, Settings};
 use super::wire::Connector;
+use super::{Entry, proxy};
+use crate::backup::manifest::BACKUPS;
 use crate::failure::{Exit, Failure};
 
-/// How long one request is tried for while the storage does not answer, or says that it cannot now.
-const PATIENCE: Duration = Duration::from_secs(120);
-
 /// A bucket, from a prefix on.
+#[derive(Clone)]
 pub struct Storage {
     store: AmazonS3,
     bucket: String,
@@ -28,35 +22,57 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// Reads how to reach it. Nothing is asked yet.
+    /// Opens it as the environment says. One request is retried for `timeout`.
     ///
     /// # Errors
-    /// Nothing says who asks, or something that is set cannot be used.
-    pub fn open(bucket: &str, prefix: &str) -> Result<Self, Failure> {
-        let set = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-        let credentials = Credentials::find(&set)?;
-        let connector = Connector::new(set("AWS_CA_BUNDLE").or_else(|| set("SSL_CERT_FILE")))?;
-        let mut builder = AmazonS3Builder::from_env();
-        for (key, value) in credentials.0 {
-            builder = builder.with_config(key, value);
-        }
-        let retry = RetryConfig {
-            max_retries: usize::MAX,
-            retry_timeout: PATIENCE,
-            ..RetryConfig::default()
+    /// There are no credentials, or a setting cannot be used.
+    pub async fn open(bucket: &str, prefix: &str, timeout: Duration) -> Result<Self, Failure> {
+        Self::open_in(&Environment::of_process(), bucket, prefix, timeout).await
+    }
+
+    async fn open_in(
+        environment: &Environment,
+        bucket: &str,
+        prefix: &str,
+        timeout: Duration,
+    ) -> Result<Self, Failure> {
+        let Settings { builder, ca_bundle } = Settings::load(environment)?;
+        let connector = Connector::new(ca_bundle, proxy::matcher(environment), timeout)?;
+        let backoff =
+            BackoffConfig { max_backoff: Duration::from_secs(2), ..BackoffConfig::default() };
+        let retry = RetryConfig { backoff, max_retries: usize::MAX, retry_timeout: timeout };
+        let escaped =
+            Self::over(builder.with_http_connector(connector).with_retry(retry), bucket, prefix)?;
+        let parts: Vec<_> = prefix.split('/').filter(|part| !part.is_empty()).collect();
+        // What no key can begin with, such as `..`, stays escaped.
+        let typed = Path::parse(parts.join("/")).ok().filter(|typed| *typed != escaped.prefix);
+        let Some(typed) = typed.map(|prefix| Self { prefix, ..escaped.clone() }) else {
+            return Ok(escaped);
         };
-        // Whoever names a plain endpoint means it.
-        let plain = [set("AWS_ENDPOINT_URL"), set("AWS_ENDPOINT_URL_S3"), set("AWS_ENDPOINT")];
-        let plain = plain.into_iter().flatten().any(|url| url.starts_with("http://"));
-        let builder = builder.with_allow_http(plain).with_http_connector(connector);
-        Self::over(builder.with_retry(retry), bucket, prefix)
+        // Versions before 0.7 percent-encoded the prefix. Where they left backups, the place stays there.
+        if typed.list(BACKUPS).await.is_ok_and(|files| !files.is_empty()) {
+            return Ok(typed);
+        }
+        match escaped.list(BACKUPS).await {
+            Ok(files) if !files.is_empty() => Ok(escaped),
+            Err(failure) if failure.exit == Exit::Unavailable => Err(failure),
+            _ => Ok(typed),
+        }
     }
 
     fn over(builder: AmazonS3Builder, bucket: &str, prefix: &str) -> Result<Self, Failure> {
+        // Ceph names the bucket of another tenant `tenant:bucket`.
+        if !bucket.split(':').all(settings::is_name) {
+            let next = "a bucket name has letters, digits, `-` and `.`: s3://BUCKET/PREFIX";
+            return Err(Failure::usage(
+                format!("`{bucket}` is not the name of an S3 bucket"),
+                next,
+            ));
+        }
         // Not every storage knows how to remove several at once.
         let builder = builder.with_bucket_name(bucket).with_disable_bulk_delete(true);
         let store = builder.build().map_err(|error| {
-            Failure::usage(format!("s3://{bucket} cannot be used: {error}"), SETTINGS)
+            Failure::usage(format!("s3://{bucket} cannot be used: {error}"), settings::ADVICE)
         })?;
         Ok(Self { store, bucket: bucket.to_owned(), prefix: Path::from(prefix) })
     }
@@ -84,7 +100,7 @@ impl Storage {
 
     pub async fn list(&self, under: &str) -> Result<Vec<Entry>, Failure> {
         let folder = self.path(under);
-        let found: Result<Vec<_>, _> = self.store.list(Some(&folder)).try_collect().await;
+        let found = self.store.list_with_delimiter(Some(&folder)).await;
         let found = found.map_err(|error| self.failed(under, "listed", &error))?;
         let name = |path: &Path| {
             let parts = path.prefix_match(&self.prefix)?;
@@ -93,7 +109,7 @@ impl Storage {
         let entry = |file: object_store::ObjectMeta| {
             Some(Entry { name: name(&file.location)?, bytes: file.size })
         };
-        Ok(found.into_iter().filter_map(entry).collect())
+        Ok(found.objects.into_iter().filter_map(entry).collect())
     }
 
     pub async fn delete(&self, name: &str) -> Result<(), Failure> {
@@ -104,86 +120,51 @@ impl Storage {
     }
 
     fn failed(&self, name: &str, what: &str, error: &Error) -> Failure {
-        let (exit, next) = match error {
-            Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => {
-                (Exit::Error, "check whose keys are set, and what they may do in this bucket")
-            }
-            Error::NotFound { .. } => {
-                (Exit::Error, "make the bucket first, or correct its name and AWS_ENDPOINT_URL")
-            }
-            _ => (
-                Exit::Unavailable,
-                "check AWS_ENDPOINT_URL and AWS_REGION; the same command goes on where it was",
-            ),
-        };
+        // The outer errors repeat the URL and count retries.
+        let causes =
+            std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
+        let cause = causes.last().unwrap_or(error);
+        let is_untrusted =
+            matches!(cause.downcast_ref(), Some(kvasir_client::Broken::Untrusted(_)));
+        let cause = cause.to_string();
+        let (exit, next) = advice(&cause, is_untrusted);
         let place = format!("s3://{}/{}", self.bucket, self.path(name));
-        Failure::new(exit, format!("{place} cannot be {what}: {error}"), next)
+        let element =
+            |name: &str| Some(cause.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
+        let told = element("Code")
+            .zip(element("Message"))
+            .map(|(code, message)| format!("{code}: {message}"));
+        Failure::new(
+            exit,
+            format!("{place} cannot be {what}: {}", told.as_ref().unwrap_or(&cause)),
+            next,
+        )
     }
 }
 
-/// What to do where something about the storage is missing.
-const SETTINGS: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name a profile of ~/.aws/credentials by \
-                        AWS_PROFILE; AWS_REGION and AWS_ENDPOINT_URL say where the storage is";
-
-/// Who asks, where the environment does not say it in words that `object_store` reads.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Credentials(Vec<(AmazonS3ConfigKey, String)>);
-
-impl Credentials {
-    /// Keys of the environment, or whoever the platform says that this is, or a profile in the files of the AWS tools.
-    /// The metadata service of a cloud machine is never asked: on any other network its address is somebody else's.
-    fn find(set: &dyn Fn(&str) -> Option<String>) -> Result<Self, Failure> {
-        let all = |names: &[&str]| names.iter().all(|name| set(name).is_some());
-        if all(&["AWS_ACCESS_KEY_ID"])
-            || all(&["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"])
-            || all(&["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"])
-            || all(&[
-                "AWS_CONTAINER_CREDENTIALS_FULL_URI",
-                "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
-            ])
-        {
-            return Ok(Self::default());
-        }
-        let home = |name: &str| set("HOME").map(|home| format!("{home}/.aws/{name}"));
-        let file = set("AWS_SHARED_CREDENTIALS_FILE").or_else(|| home("credentials"));
-        let profile = set("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
-        let file = file.map(PathBuf::from).unwrap_or_default();
-        let text = std::fs::read_to_string(&file).unwrap_or_default();
-        let held = section(&text, &profile);
-        let named = |name: &str| held.get(name).map(|value| (*value).to_owned());
-        let Some((id, secret)) = named("aws_access_key_id").zip(named("aws_secret_access_key"))
-        else {
-            let message = format!(
-                "nothing says who asks the storage: AWS_ACCESS_KEY_ID is not set, and {} has no keys of the profile \
-                 `{profile}`",
-                file.display()
-            );
-            return Err(Failure::usage(message, SETTINGS));
-        };
-        let mut all = vec![
-            (AmazonS3ConfigKey::AccessKeyId, id),
-            (AmazonS3ConfigKey::SecretAccessKey, secret),
-        ];
-        all.extend(named("aws_session_token").map(|token| (AmazonS3ConfigKey::Token, token)));
-        if set("AWS_REGION").or_else(|| set("AWS_DEFAULT_REGION")).is_none() {
-            all.extend(named("region").map(|region| (AmazonS3ConfigKey::Region, region)));
-        }
-        Ok(Self(all))
-    }
-}
-
-/// The settings under `[name]`.
-fn section<'a>(text: &'a str, name: &str) -> BTreeMap<&'a str, &'a str> {
-    let (mut inside, mut found) = (false, BTreeMap::new());
-    for line in text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';'])) {
-        if let Some(head) = line.strip_prefix('[') {
-            let head = head.split(']').next().unwrap_or_default().trim();
-            inside = head.strip_prefix("profile ").unwrap_or(head).trim() == name;
-        } else if let Some((key, value)) = line.split_once('=').filter(|_| inside) {
-            found.insert(key.trim(), value.trim());
-        }
-    }
-    found
+/// What to do about an error. `object_store` shows the status of a failed listing only as text.
+fn advice(cause: &str, is_untrusted: bool) -> (Exit, &'static str) {
+    let has = |words: &[&str]| words.iter().any(|word| cause.contains(word));
+    let next = if has(&["the proxy ", "status code: 407"]) {
+        "check HTTPS_PROXY, HTTP_PROXY and NO_PROXY"
+    } else if is_untrusted {
+        "check the scheme and host of AWS_ENDPOINT_URL; name a private CA by AWS_CA_BUNDLE"
+    } else if has(&["redirect", "status code: 30", "AuthorizationHeaderMalformed"]) {
+        "set AWS_REGION or AWS_ENDPOINT_URL to where the bucket is: redirects are not followed"
+    } else if has(&["RequestTimeTooSkewed"]) {
+        "set the clock of this machine"
+    } else if has(&["status code: 401", "status code: 403", "ExpiredToken", "InvalidToken"]) {
+        "check whose keys are set (AWS_ACCESS_KEY_ID, AWS_PROFILE), and what they may do in this bucket"
+    } else if has(&["status code: 404"]) {
+        "create the bucket first, or correct its name"
+    } else {
+        return (
+            Exit::Unavailable,
+            "check that the storage is up, and AWS_ENDPOINT_URL; then run the command again",
+        );
+    };
+    let passes = has(&["the proxy "]) && !is_untrusted;
+    (if passes { Exit::Unavailable } else { Exit::Error }, next)
 }
 
 /// The bucket of a [`super::fake::Fake`], which is asked again for so long.
@@ -195,7 +176,11 @@ pub fn faked(endpoint: &str, patience: Duration, attempt: Duration) -> Storage {
         .with_secret_access_key("secret")
         .with_endpoint(endpoint)
         .with_allow_http(true)
-        .with_http_connector(Connector::new(None).unwrap().within(attempt))
+        .with_http_connector(
+            Connector::new(None, proxy::matcher(&Environment::new::<&str>([])), attempt)
+                .unwrap()
+                .within(attempt),
+        )
         .with_retry(retry);
     Storage::over(builder, "b", "a/c").unwrap()
 }
@@ -205,6 +190,8 @@ mod tests {
     use super::*;
 
     use super::super::fake::{Fake, Fate};
+
+    const PATIENCE: Duration = Duration::from_secs(120);
 
     fn storage(endpoint: &str, patience: Duration) -> Storage {
         faked(endpoint, patience, PATIENCE)
@@ -260,35 +247,93 @@ mod tests {
         assert!(fake.files.lock().unwrap().is_empty());
     }
 
-    const FILE: &str = "# mine\n[default]\naws_access_key_id = a\naws_secret_access_key=b\n\n\
-                        [profile night]\n ; old\n aws_access_key_id=c\naws_secret_access_key = d=\nregion=north\n\
-                        aws_session_token = t\n[empty]\n";
+    async fn open(
+        endpoint: &str,
+        (bucket, prefix): (&str, &str),
+        more: &[(&str, &str)],
+    ) -> Result<Storage, Failure> {
+        let keys = [
+            ("AWS_ACCESS_KEY_ID", "id\n"),
+            ("AWS_SECRET_ACCESS_KEY", "s"),
+            ("AWS_ENDPOINT_URL", endpoint),
+        ];
+        Storage::open_in(
+            &Environment::new([&keys, more].concat()),
+            bucket,
+            prefix,
+            Duration::from_secs(2),
+        )
+        .await
+    }
 
-    #[test]
-    fn keys_come_from_the_environment_or_from_a_profile() {
-        let dir = tempfile::tempdir().unwrap();
-        std::fs::create_dir(dir.path().join(".aws")).unwrap();
-        std::fs::write(dir.path().join(".aws/credentials"), FILE).unwrap();
-        let home = dir.path().to_str().unwrap().to_owned();
-        let find = |named: &[(&str, &str)]| {
-            Credentials::find(&|name| {
-                let own = named.iter().find(|(own, _)| *own == name);
-                let own = own.map(|(_, value)| (*value).to_owned());
-                own.or_else(|| (name == "HOME").then(|| home.clone()))
-            })
-        };
-        use AmazonS3ConfigKey::{AccessKeyId, Region, SecretAccessKey, Token};
-        let keys = |all: &[(AmazonS3ConfigKey, &str)]| {
-            Ok(Credentials(all.iter().map(|(key, value)| (*key, (*value).to_owned())).collect()))
-        };
-        assert_eq!(find(&[("AWS_ACCESS_KEY_ID", "x")]), keys(&[]));
-        assert_eq!(find(&[]), keys(&[(AccessKeyId, "a"), (SecretAccessKey, "b")]));
-        let night = [(AccessKeyId, "c"), (SecretAccessKey, "d="), (Token, "t"), (Region, "north")];
-        assert_eq!(find(&[("AWS_PROFILE", "night")]), keys(&night));
-        let south = find(&[("AWS_PROFILE", "night"), ("AWS_REGION", "south")]);
-        assert_eq!(south, keys(&night[..3]));
-        let none = find(&[("AWS_PROFILE", "empty")]).unwrap_err();
-        assert!(none.message.contains("no keys of the profile `empty`"), "{none}");
-        assert!(find(&[("HOME", "/none")]).is_err(), "and nobody else is asked");
+    #[tokio::test]
+    async fn the_advice_fits_the_cause_and_silence_ends_at_the_timeout() {
+        let fake = Fake::default();
+        let endpoint = fake.start().await;
+        let storage = open(&endpoint, ("b", ""), &[]).await.unwrap();
+        for (fate, exit, advice) in [
+            (Fate::Refused(403), Exit::Error, "whose keys"),
+            (Fate::Refused(404), Exit::Error, "create the bucket"),
+            (Fate::Refused(301), Exit::Error, "AWS_REGION"),
+            (Fate::Silent, Exit::Unavailable, "is up"),
+        ] {
+            *fake.breaks.lock().unwrap() = Some((0, fate));
+            let failure =
+                tokio::time::timeout(PATIENCE / 4, storage.list("x")).await.unwrap().unwrap_err();
+            assert!(failure.exit == exit && failure.next.contains(advice), "{fate:?}: {failure}");
+        }
+        assert!(
+            open(&endpoint, ("b b", ""), &[])
+                .await
+                .is_err_and(|failure| failure.exit == Exit::Usage)
+        );
+    }
+
+    #[tokio::test]
+    async fn a_prefix_is_taken_as_typed_unless_older_backups_lie_under_the_escaped_one() {
+        for (there, expected) in
+            [("other", "büro/f"), ("b%C3%BCro/backups/old.json", "b%C3%BCro/f")]
+        {
+            let fake = Fake::default();
+            fake.files.lock().unwrap().insert(there.into(), Bytes::new());
+            let storage = open(&fake.start().await, ("b", "büro"), &[]).await.unwrap();
+            storage.put("f", Bytes::new()).await.unwrap();
+            assert!(fake.files.lock().unwrap().contains_key(expected), "{:?}", fake.files);
+        }
+    }
+
+    #[tokio::test]
+    async fn plain_requests_go_to_the_proxy_unless_exempt() {
+        let (direct, proxy) = (Fake::default(), Fake::default());
+        let (endpoint, proxy_url) = (direct.start().await, proxy.start().await);
+        for (exempt, reached) in [("", &proxy), ("other,127.0.0.0/8", &direct)] {
+            let storage =
+                open(&endpoint, ("b", ""), &[("HTTP_PROXY", &proxy_url), ("no_proxy", exempt)])
+                    .await;
+            storage.unwrap().put("f", Bytes::new()).await.unwrap();
+            assert_eq!(*reached.requests.lock().unwrap(), 1, "{exempt}");
+        }
+    }
+
+    #[tokio::test]
+    async fn tls_goes_through_a_tunnel_and_is_verified_there() {
+        let (fake, dir) = (Fake::default(), tempfile::tempdir().unwrap());
+        let tls = crate::cert::for_this_machine(dir.path()).unwrap();
+        let (proxy, ca) = (fake.start_behind_proxy(&tls).await, tls.join("ca.crt"));
+        for (login, ca, advice) in [
+            ("u:p@", ca.to_str().unwrap(), None),
+            ("u:p@", "", Some("AWS_CA_BUNDLE")),
+            ("", "", Some("HTTPS_PROXY")),
+        ] {
+            let more = [("HTTPS_PROXY", &*format!("http://{login}{proxy}")), ("AWS_CA_BUNDLE", ca)];
+            let listed =
+                open("https://localhost:1", ("b", ""), &more).await.unwrap().list("x").await;
+            match (listed, advice) {
+                (Ok(_), None) => {}
+                (Err(failure), Some(advice))
+                    if failure.exit == Exit::Error && failure.next.contains(advice) => {}
+                other => panic!("{other:?}"),
+            }
+        }
     }
 }

@@ -1,0 +1,46 @@
+//! One profile of `~/.aws/config` and `~/.aws/credentials`.
+
+use std::collections::BTreeMap;
+
+/// Settings by name. One that is indented under another is `parent.name`.
+pub type Profile = BTreeMap<String, String>;
+
+/// The profile of this name with its `services` section; none if neither file has it. The credentials file wins.
+pub fn find(name: &str, config: &str, credentials: &str) -> Option<Profile> {
+    let found = [config, credentials].into_iter().filter_map(|text| section(text, "profile", name));
+    let mut profile = found.reduce(|first, second| first.into_iter().chain(second).collect())?;
+    let services = profile.get("services").and_then(|name| section(config, "services", name));
+    profile.extend(services.unwrap_or_default());
+    Some(profile)
+}
+
+/// The settings under `[kind name]`. A header without a kind is that of a profile.
+fn section(text: &str, kind: &str, name: &str) -> Option<Profile> {
+    let (mut inside, mut found, mut parent) = (false, None, None::<(String, usize)>);
+    for raw in text.trim_start_matches('\u{feff}').lines() {
+        let (line, indent) = (raw.trim(), raw.len() - raw.trim_start().len());
+        if let Some(head) = line.strip_prefix('[') {
+            let head = head.split(']').next().unwrap_or_default().trim();
+            let named = head.strip_prefix(kind).filter(|rest| rest.starts_with([' ', '\t']));
+            let named = named.or((kind == "profile").then_some(head));
+            (inside, parent) =
+                (named.is_some_and(|named| named.trim().trim_matches('"') == name), None);
+            if inside {
+                found.get_or_insert_with(Profile::new);
+            }
+        } else if inside
+            && !line.starts_with(['#', ';'])
+            && let Some((key, value)) = line.split_once('=')
+        {
+            let key = key.trim().to_ascii_lowercase();
+            let value = value.split(" #").next().unwrap_or_default().trim().to_owned();
+            parent = parent.filter(|(_, outer)| indent > *outer);
+            match (&parent, found.get_or_insert_default()) {
+                (None, _) if value.is_empty() => parent = Some((key, indent)),
+                (None, found) => drop(found.insert(key, value)),
+                (Some((parent, _)), found) => drop(found.insert(format!("{parent}.{key}"), value)),
+            }
+        }
+    }
+    found
+}
