@@ -61,7 +61,7 @@ fn main() -> ExitCode {
             }
             Err(failure) => cli::finish(Err(failure)),
         },
-        Word::Config(word) => cli::finish(cli::configuration::run(&word)),
+        Word::Config(word) => cli::finish(cli::configuration::run(&word, serve::check_tls)),
         Word::Recover(arguments) => cli::finish(cli::recover::run(&arguments)),
         Word::Dev(arguments) => dev::run(&arguments),
         Word::Client(word) => cli::run(&word),

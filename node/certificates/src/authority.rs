@@ -23,7 +23,7 @@ const TITLE: usize = 64;
 /// A certificate with its private key, as PEM texts.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Issued {
-    /// The certificate.
+    /// The certificate, followed by its intermediate CAs.
     pub certificate: String,
     /// Its private key: a secret.
     pub key: String,
@@ -34,6 +34,8 @@ pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: Issued,
     certificate: Certificate,
+    /// The intermediate CAs from this one up to a root, as PEM text.
+    chain: String,
 }
 
 impl Authority {
@@ -59,10 +61,10 @@ impl Authority {
     /// [`Refusal`] where a text cannot be read, the key belongs to none of the certificates, or that one is no CA.
     pub fn from_pem(certificates: &str, key: &str) -> Result<Self, Refusal> {
         let pair = key::read(key)?;
-        let mut own = None;
-        for certificate in Certificate::all_from_pem(certificates)? {
+        let (all, mut own) = (Certificate::all_from_pem(certificates)?, None);
+        for certificate in &all {
             if own.is_none() && certificate.matches_key(key)? {
-                own = Some(certificate);
+                own = Some(certificate.clone());
             }
         }
         let certificate = own.ok_or_else(|| {
@@ -80,7 +82,12 @@ impl Authority {
         let pem = Issued { certificate: text_of(&certificate.der), key: pair.serialize_pem() };
         let der = certificate.der.clone().into();
         let issuer = Issuer::from_ca_cert_der(&der, pair).map_err(failed)?;
-        Ok(Self { issuer, pem, certificate })
+        let upward = std::iter::successors(Some(&certificate), |below| {
+            all.iter().find(|one| one.subject == below.issuer)
+        });
+        let intermediates = upward.take(all.len()).take_while(|one| one.subject != one.issuer);
+        let chain = intermediates.map(|one| text_of(&one.der)).collect();
+        Ok(Self { issuer, pem, certificate, chain })
     }
 
     /// Issues a certificate with a new key. It lives `length`, counted from `now`, but no longer than the CA.
@@ -118,7 +125,7 @@ impl Authority {
         wanted.subject_alt_names.push(uri(&holder.uri)?);
         let pair = new_key()?;
         let made = wanted.signed_by(&pair, &self.issuer).map_err(failed)?;
-        Ok(Issued { certificate: made.pem(), key: pair.serialize_pem() })
+        Ok(Issued { certificate: made.pem() + &self.chain, key: pair.serialize_pem() })
     }
 
     /// Its own certificate and key, as PEM texts.

@@ -18,9 +18,21 @@ const P384: &[u8] = &[
 const RSA: &[u8] =
     &[0x30, 0x0d, 0x06, 0x09, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01, 0x05, 0x00];
 
+/// Says why a PEM text holds no private key that can be used.
+///
+/// # Errors
+/// There is none, it is encrypted, or its algorithm is not supported.
+pub fn check_key(pem: &str) -> Result<(), Refusal> {
+    read(pem).map(drop)
+}
+
 /// The first private key of a PEM text.
 pub fn read(pem: &str) -> Result<KeyPair, Refusal> {
     let remedy = "a PEM file with a P-256, P-384, Ed25519 or RSA key that no password protects";
+    if pem.contains("BEGIN ENCRYPTED PRIVATE KEY") || pem.contains("Proc-Type: 4,ENCRYPTED") {
+        let remedy = "decrypt it with `openssl pkey -in FILE -out NEW_FILE`";
+        return Err(Refusal::new("the private key is encrypted with a password", remedy));
+    }
     let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())
         .map_err(|_| Refusal::new("the file holds no private key", remedy))?;
     let tries = match &key {
@@ -32,7 +44,7 @@ pub fn read(pem: &str) -> Result<KeyPair, Refusal> {
     };
     let read = |der: Vec<u8>| KeyPair::try_from(&PrivatePkcs8KeyDer::from(der)).ok();
     let pair = tries.into_iter().find_map(read);
-    pair.ok_or_else(|| Refusal::new("the private key is of a kind that is not supported", remedy))
+    pair.ok_or_else(|| Refusal::new("the private key is of a kind that is not supported, such as P-521 or RSA below 2048 bits", remedy))
 }
 
 /// An old key in the cover of PKCS#8: a version, the kind, the key.

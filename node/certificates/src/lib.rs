@@ -21,13 +21,16 @@ mod certificate;
 mod holder;
 mod key;
 mod refusal;
+mod text;
 
 use std::time::Duration;
 
 pub use authority::{Authority, Issued};
 pub use certificate::{Certificate, date};
 pub use holder::{Cluster, Holder};
+pub use key::check_key;
 pub use refusal::Refusal;
+pub use text::pem_text;
 
 /// One day. Lifetimes are counted in days: `90 * DAYS`.
 pub const DAYS: Duration = Duration::from_secs(86_400);

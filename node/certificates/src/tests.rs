@@ -121,3 +121,40 @@ fn what_makes_no_sense_is_refused() {
         assert!(authority().certificate().matches_key(text).is_err(), "{text}");
     }
 }
+
+#[test]
+fn an_intermediate_ca_is_written_behind_what_it_issues() {
+    let (root, key) = (authority(), rcgen::KeyPair::generate().unwrap());
+    let issuer = rcgen::Issuer::from_ca_cert_pem(
+        &root.pem().certificate,
+        key::read(&root.pem().key).unwrap(),
+    )
+    .unwrap();
+    let mut wanted = rcgen::CertificateParams::default();
+    wanted.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let both = root.pem().certificate.clone() + &wanted.signed_by(&key, &issuer).unwrap().pem();
+    let intermediate = Authority::from_pem(&both, &key.serialize_pem()).unwrap();
+    let issued = intermediate.issue(&Holder::user("shop").unwrap(), now(), DAYS).unwrap();
+    let [leaf, between] = &Certificate::all_from_pem(&issued.certificate).unwrap()[..] else {
+        panic!("not two")
+    };
+    assert!(signed_by(leaf, between) && signed_by(between, root.certificate()));
+}
+
+#[test]
+fn other_forms_of_files_are_read_or_named() {
+    let ca = authority();
+    let Issued { certificate, key } = ca.pem();
+    let marked = format!("\u{feff}{certificate}");
+    let wide: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert_eq!(pem_text(marked.repeat(2).as_bytes()), Ok(certificate.repeat(2)));
+    assert_eq!(pem_text(&wide).as_ref(), Ok(certificate));
+    assert!(pem_text(&ca.certificate().der).unwrap_err().cause.contains("DER"));
+    assert!(
+        check_key(&key.replace("PRIVATE", "ENCRYPTED PRIVATE"))
+            .unwrap_err()
+            .cause
+            .contains("password")
+    );
+    assert_eq!(check_key(key), Ok(()));
+}

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 
 use super::failure::{Exit, Failure};
 use super::output;
-use kvasir_config::{self as config, Config};
+use kvasir_config::{self as config, Config, TlsConfig};
 
 /// Where a node's configuration comes from: later sources win.
 #[derive(Debug, Clone, Default, Args)]
@@ -83,8 +83,11 @@ impl Sources {
     }
 }
 
-/// Runs `kvasir config`.
-pub fn run(word: &ConfigWord) -> Result<Exit, Failure> {
+/// Runs `kvasir config`. `check_tls` loads certificates as a node does.
+pub fn run(
+    word: &ConfigWord,
+    check_tls: impl Fn(&TlsConfig) -> Result<(), String>,
+) -> Result<Exit, Failure> {
     match word {
         ConfigWord::Schema => output::say_json(&schemars::schema_for!(Config))?,
         ConfigWord::Example => output::say(config::EXAMPLE.trim_end())?,
@@ -92,7 +95,15 @@ pub fn run(word: &ConfigWord) -> Result<Exit, Failure> {
             let file = check.named.clone().or_else(|| check.sources.file.clone());
             let sources = Sources { file, settings: check.sources.settings.clone() };
             let config = sources.load()?;
-            config.access.file.as_deref().map_or(Ok(()), check_users)?;
+            config
+                .access
+                .file
+                .as_deref()
+                .filter(|file| is_here("access.file", file))
+                .map_or(Ok(()), check_users)?;
+            if config.tls.dir.as_deref().is_some_and(|dir| is_here("tls.dir", dir)) {
+                check_tls(&config.tls).map_err(|why| unusable(&format!("tls.dir: {why}")))?;
+            }
             if !check.quiet {
                 let text = serde_yaml::to_string(&config).map_err(|error| {
                     Failure::error(
@@ -107,19 +118,27 @@ pub fn run(word: &ConfigWord) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-/// A configuration may be checked on another machine than that of its node: an access file that is not here is no fault.
-fn check_users(file: &Path) -> Result<(), Failure> {
-    if !file.exists() {
-        eprintln!("{} is not on this machine, and was not checked", file.display());
-        return Ok(());
+/// A configuration may be checked on another machine than that of its node, so a missing file is only a warning.
+fn is_here(setting: &str, path: &Path) -> bool {
+    let exists = path.exists();
+    if !exists {
+        eprintln!(
+            "warning: {setting}: {} is not on this machine, and was not checked; no node starts without it",
+            path.display()
+        );
     }
+    exists
+}
+
+fn check_users(file: &Path) -> Result<(), Failure> {
     let rules = config::read_users(file).and_then(|text| config::parse_users(file, &text));
-    rules.map(drop).map_err(|error| {
-        let said = format!("access file: {error}");
-        let (cause, next) =
-            said.rsplit_once(". try: ").unwrap_or((&said, "mend it: no node starts with it"));
-        Failure::usage(cause, next)
-    })
+    rules.map(drop).map_err(|error| unusable(&format!("access file: {error}")))
+}
+
+fn unusable(said: &str) -> Failure {
+    let (cause, next) =
+        said.rsplit_once(" try: ").unwrap_or((said, "correct it: no node starts with it"));
+    Failure::usage(cause.trim_end_matches(['.', ';']), next)
 }
 
 #[cfg(test)]
@@ -140,6 +159,7 @@ mod tests {
         let sources =
             Sources { file: None, settings: vec![format!("access.file={}", file.display())] };
         let check = ConfigWord::Check(Check { sources, named: None, quiet: true });
+        let run = |word| run(word, |_| Ok(()));
         assert!(run(&check).is_ok());
         std::fs::write(&file, "users: {ops: {certificate: true, cluster: view}}").unwrap();
         assert!(run(&check).is_ok());

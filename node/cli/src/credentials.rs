@@ -6,6 +6,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use kvasir_certificates::{check_key, pem_text};
 use kvasir_client::{Tls, Unusable};
 
 use super::failure::Failure;
@@ -88,7 +89,20 @@ impl Credentials {
             }
         };
         let own = own.as_ref().map(|(chain, key)| (chain.as_slice(), key.as_slice()));
-        let mut tls = Tls::new(&authorities, own).map_err(|why| self.unusable(&why))?;
+        let mut tls = Tls::new(&authorities, own).map_err(|why| {
+            let mut failure = self.unusable(&why);
+            let key =
+                own.filter(|_| why == Unusable::Key).map(|(_, key)| String::from_utf8_lossy(key));
+            if let Some(key) = key.filter(|key| key.contains("PRIVATE KEY"))
+                && let Err(refusal) = check_key(&key)
+            {
+                failure = Failure::usage(
+                    format!("{}: {}", failure.message, refusal.cause),
+                    refusal.remedy,
+                );
+            }
+            failure
+        })?;
         if let Some(name) = &self.server_name {
             tls = tls.for_name(name).map_err(|why| self.unusable(&why))?;
         }
@@ -134,9 +148,14 @@ impl Credentials {
     }
 }
 
+/// The text of a PEM file, however it was saved.
+pub(crate) fn read_pem(path: &Path) -> std::io::Result<String> {
+    pem_text(&std::fs::read(path)?).map_err(std::io::Error::other)
+}
+
 /// The PEM text in the file that `option` names.
 pub(crate) fn pem(option: &str, path: &Path) -> Result<Vec<u8>, Failure> {
-    std::fs::read(path).map_err(|error| {
+    read_pem(path).map(String::into_bytes).map_err(|error| {
         let message = format!("{option} {} cannot be read: {error}", path.display());
         Failure::usage(message, format!("name a PEM file: {option} FILE"))
     })

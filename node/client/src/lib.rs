@@ -4,6 +4,7 @@
 //! node is reached is a [`Dial`].
 
 mod distrust;
+mod pinned;
 mod shown;
 mod tls;
 

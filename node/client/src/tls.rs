@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use tokio_rustls::rustls::client::WantsClientCert;
+use tokio_rustls::rustls::client::{WantsClientCert, WebPkiServerVerifier};
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -21,6 +21,7 @@ use tokio_rustls::rustls::{ClientConfig, ConfigBuilder, Error, RootCertStore};
 use webpki_root_certs::TLS_SERVER_ROOT_CERTS;
 
 use crate::distrust::Distrust;
+use crate::pinned::Pinned;
 use crate::{Dial, Tcp};
 
 /// First byte of what a TLS server says that was asked in plain text. No HTTP answer begins so.
@@ -64,11 +65,12 @@ impl Tls {
     /// [`Unusable`] says which of them.
     pub fn new(authorities: &[u8], own: Option<(&[u8], &[u8])>) -> Result<Self, Unusable> {
         let mut roots = RootCertStore::empty();
-        for authority in certificates(authorities).ok_or(Unusable::Authorities)? {
-            roots.add(authority).map_err(|_| Unusable::Authorities)?;
+        let trusted = certificates(authorities).ok_or(Unusable::Authorities)?;
+        for authority in &trusted {
+            roots.add(authority.clone()).map_err(|_| Unusable::Authorities)?;
         }
         let other = |error: Error| Unusable::Other(error.to_string());
-        let config = trusting(roots).map_err(other)?;
+        let config = trusting(roots, trusted).map_err(other)?;
         let config = match own {
             None => config.with_no_client_auth(),
             Some((chain, key)) => {
@@ -92,7 +94,8 @@ impl Tls {
     pub fn of_the_web() -> Result<Self, Unusable> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(TLS_SERVER_ROOT_CERTS.iter().cloned());
-        let config = trusting(roots).map_err(|error| Unusable::Other(error.to_string()))?;
+        let config =
+            trusting(roots, Vec::new()).map_err(|error| Unusable::Other(error.to_string()))?;
         Ok(Self { config: Arc::new(config.with_no_client_auth()), name: None })
     }
 
@@ -106,9 +109,18 @@ impl Tls {
     }
 }
 
-fn trusting(roots: RootCertStore) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, Error> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
-    Ok(builder.with_safe_default_protocol_versions()?.with_root_certificates(roots))
+fn trusting(
+    roots: RootCertStore,
+    trusted: Vec<CertificateDer<'static>>,
+) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, Error> {
+    let provider = Arc::new(ring::default_provider());
+    let webpki =
+        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
+    let verifier =
+        Pinned { trusted, webpki: webpki.map_err(|error| Error::General(error.to_string()))? };
+    let builder =
+        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)))
 }
 
 /// All certificates of a PEM text; none where there is none, or one that is broken.

@@ -69,9 +69,10 @@ pub fn parse(
         |origin: &str, why: String| ConfigError::Syntax { origin: origin.to_string(), why };
     let mut value = Value::Object(Map::new());
     if !text.lines().all(|l| l.trim().is_empty() || l.trim_start().starts_with('#')) {
-        // Once for an error with line and column, once as a value that can be overlaid.
-        serde_yaml::from_str::<Config>(text).map_err(|e| syntax(origin, e.to_string()))?;
-        value = serde_yaml::from_str(text).map_err(|e| syntax(origin, e.to_string()))?;
+        // Read by its types: without them YAML takes `off` for a boolean and the rack `1` for a number.
+        let typed: Config = serde_yaml::from_str(text)
+            .map_err(|e| syntax(origin, e.without_snippet().to_string()))?;
+        value = serde_json::to_value(typed).map_err(|e| syntax(origin, e.to_string()))?;
     }
     let mut overlays: Vec<(String, String, String)> = environment
         .filter_map(|(name, given)| {

@@ -36,8 +36,9 @@ impl TlsConfig {
             admin: Option<TlsLevel>,
             redis: Option<TlsLevel>,
         }
-        let levels: Option<Levels> = serde_yaml::from_str(text)
-            .map_err(|error| format!("{error}: write lines such as `peers: require`"))?;
+        let levels: Option<Levels> = serde_yaml::from_str(text).map_err(|error| {
+            format!("{}: write lines such as `peers: require`", error.without_snippet())
+        })?;
         let Some(levels) = levels else { return Ok(self.clone()) };
         Ok(Self {
             dir: self.dir.clone(),

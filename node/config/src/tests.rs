@@ -159,3 +159,14 @@ proptest::proptest! {
         let _ = parse("f", "", &[format!("node.zone={text}")], none());
     }
 }
+
+#[test]
+fn plain_scalars_are_read_as_the_setting_needs_them() {
+    let text = "tls: {peers: off}\nnode: {rack: 01, zone: no, machine: 1.10}\nworkers: {pack: off}";
+    let Config { tls, node, workers, .. } =
+        parse("file", text, &["node.weight=5".into()], none()).unwrap();
+    assert_eq!((tls.peers, workers.pack), (TlsLevel::Off, false));
+    assert_eq!([node.rack, node.zone, node.machine], ["01", "no", "1.10"]);
+    let error = refused("tls:\n  peers: never\n");
+    assert!(error.contains("line 2") && !error.contains('\n'), "{error}");
+}

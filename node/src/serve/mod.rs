@@ -42,6 +42,7 @@ use crate::tls::Tls;
 use names::Names;
 use net::{SystemClock, TcpNet};
 use node::{ControlParts, StartError, Worker};
+pub use tls::check as check_tls;
 
 /// The data is damaged (`EX_DATAERR`).
 pub const EXIT_DATA: u8 = 65;

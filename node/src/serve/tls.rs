@@ -29,6 +29,14 @@ pub fn open(config: &TlsConfig) -> Result<Option<Arc<Tls>>, StartError> {
     Ok(tls)
 }
 
+/// Whether a node would start with these certificates.
+///
+/// # Errors
+/// Why it would not.
+pub fn check(config: &TlsConfig) -> Result<(), String> {
+    Tls::open(config, now()).map(drop).map_err(|error| error.to_string())
+}
+
 fn tell(tls: &Tls) {
     let about = tls.summary();
     let levels = PORTS.iter().zip(about.levels);

@@ -7,12 +7,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use kvasir_certificates::Certificate;
+use kvasir_certificates::{Certificate, check_key};
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{ServerSessionMemoryCache, WebPkiClientVerifier};
+use rustls::server::{ParsedCertificate, ServerSessionMemoryCache, WebPkiClientVerifier};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
@@ -30,7 +31,9 @@ pub struct Credentials {
     pub verifier: Arc<dyn ClientCertVerifier>,
     /// Between nodes; none where the certificate names no cluster.
     pub peers: Option<Peers>,
-    /// Until when this node's certificate is good, in Unix seconds.
+    /// Whether an authority in `ca.crt` vouches for the certificate. One for clients alone may be of a public CA instead.
+    pub is_vouched_for: bool,
+    /// When the first certificate of this node's chain expires, in Unix seconds.
     pub expires: u64,
     /// The same of the authority that ends first.
     pub authority_expires: u64,
@@ -60,8 +63,10 @@ impl Credentials {
             let why = "it has expired. try: issue a new one (kvasir cert node), or set the clock of this machine";
             return Err(TlsError::of(&own_path, why));
         }
-        let key = PrivateKeyDer::from_pem_slice(files.key.as_bytes());
-        let key = key.map_err(|_| TlsError::of(&at(KEY), "it holds no private key in PEM form"))?;
+        let intermediates = chain[1..].iter().filter_map(|one| Certificate::from_der(one).ok());
+        let expires = intermediates.fold(own.not_after, |first, one| first.min(one.not_after));
+        let provider = Arc::new(ring::default_provider());
+        let key = private_key(&files.key, &at(KEY), &provider)?;
         let (mut roots, mut first_end) = (RootCertStore::empty(), u64::MAX);
         for authority in &authorities {
             let read =
@@ -70,7 +75,9 @@ impl Credentials {
             let added = roots.add(authority.clone());
             added.map_err(|error| TlsError::of(&ca_path, error))?;
         }
-        let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
+        let roots = Arc::new(roots);
+        let is_vouched_for =
+            authorities.contains(&chain[0]) || leads_to(&roots, &chain, &provider, now);
         let shown = Shown { chain, key, path: &own_path, provider: &provider };
         let name = own.uris.iter().find(|name| name.starts_with("kvasir:peer:")).cloned();
         let peers = name.map(|name| {
@@ -85,7 +92,8 @@ impl Credentials {
             clients: shown.to_clients(verifier.clone())?,
             verifier,
             peers: peers.transpose()?,
-            expires: unix(own.not_after),
+            is_vouched_for,
+            expires: unix(expires),
             authority_expires: first_end,
             issuer: own.issuer,
         })
@@ -148,6 +156,34 @@ impl Shown<'_> {
             .map_err(|error| self.wrong(error))?;
         Ok(Peers { accepting: Arc::new(accepting), dialing: Arc::new(dialing), judge })
     }
+}
+
+fn private_key(
+    text: &str,
+    path: &Path,
+    provider: &CryptoProvider,
+) -> Result<PrivateKeyDer<'static>, TlsError> {
+    let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).ok();
+    let key = key.filter(|key| provider.key_provider.load_private_key(key.clone_key()).is_ok());
+    key.ok_or_else(|| match check_key(text) {
+        Err(why) => TlsError::of(path, why),
+        Ok(()) => TlsError::of(path, "the private key cannot be used for TLS"),
+    })
+}
+
+fn leads_to(
+    roots: &RootCertStore,
+    chain: &[CertificateDer<'_>],
+    provider: &CryptoProvider,
+    now: SystemTime,
+) -> bool {
+    let now = UnixTime::since_unix_epoch(Duration::from_secs(unix(now)));
+    let algorithms = provider.signature_verification_algorithms.all;
+    ParsedCertificate::try_from(&chain[0])
+        .and_then(|own| {
+            verify_server_cert_signed_by_trust_anchor(&own, roots, &chain[1..], now, algorithms)
+        })
+        .is_ok()
 }
 
 fn certificates(text: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {

@@ -7,6 +7,7 @@ use std::fs;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
+use kvasir_certificates::pem_text;
 use kvasir_core::admin_api::TlsStatus;
 
 /// Longest file that is read.
@@ -84,10 +85,10 @@ fn text(path: &Path) -> Result<Option<String>, String> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error.to_string()),
     };
-    let mut text = String::new();
-    let read = file.take(FILE_MAX_BYTES + 1).read_to_string(&mut text);
+    let mut bytes = Vec::new();
+    let read = file.take(FILE_MAX_BYTES + 1).read_to_end(&mut bytes);
     match read.map_err(|error| error.to_string())? as u64 {
-        ..=FILE_MAX_BYTES => Ok(Some(text)),
+        ..=FILE_MAX_BYTES => pem_text(&bytes).map(Some).map_err(|why| why.to_string()),
         _ => Err(format!("more than {FILE_MAX_BYTES} bytes are no certificate")),
     }
 }

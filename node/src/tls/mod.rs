@@ -65,6 +65,20 @@ impl State {
         }
         Ok(Self { files, levels, credentials })
     }
+
+    /// Refuses a reload that would lock clients out, or turn encryption between nodes off unasked.
+    fn may_follow(&self, old: &Self) -> Result<(), TlsError> {
+        let (new, old) = (&self.credentials, &old.credentials);
+        let why = if old.is_vouched_for && !new.is_vouched_for {
+            "no authority in ca.crt vouches for it. try: add its CA to ca.crt first, and its intermediates to tls.crt"
+        } else if old.peers.is_some() && new.peers.is_none() && self.levels.peers != TlsLevel::Off {
+            "it has no name kvasir:peer:..., so connections between nodes would become plain. try: a certificate made by \
+             kvasir cert node, or set the level of peers to off"
+        } else {
+            return Ok(());
+        };
+        Err(TlsError::of(&self.files.dir.join(files::CERTIFICATE), why))
+    }
 }
 
 /// What is in force, for people and the operator.
@@ -141,7 +155,9 @@ impl Tls {
         }
         // Where the file of the levels vanished, they stay.
         let levels = levels(&self.configured, &files)?.unwrap_or_else(|| state.levels.clone());
-        self.now.store(Arc::new(State::new(files, levels, now)?));
+        let new = State::new(files, levels, now)?;
+        new.may_follow(&state)?;
+        self.now.store(Arc::new(new));
         self.generation.fetch_add(1, Relaxed);
         self.readings.fetch_add(1, Relaxed);
         Ok(true)

@@ -209,6 +209,7 @@ const NODE: &[Row] = &[
 const CERTIFICATES: &[Row] = &[
     ("refusal", &[]),
     ("holder", &["refusal"]),
+    ("text", &["refusal"]),
     ("key", &["refusal"]),
     ("certificate", &["refusal", "holder", "key"]),
     ("authority", &["refusal", "holder", "key", "certificate"]),
@@ -240,7 +241,7 @@ const CLI: &[Row] = &[
     ("siblings", &["failure", "output"]),
     ("simulate", &["failure", "output"]),
     ("token", &["failure", "output"]),
-    ("cert", &["failure", "harmless", "output", "servers"]),
+    ("cert", &["failure", "credentials", "harmless", "output", "servers"]),
     ("buckets", &["failure", "output", "client"]),
     ("cluster", &["failure", "harmless", "output", "client", "simulate"]),
     ("values", &["failure", "output", "client", "siblings"]),

@@ -10,6 +10,7 @@ use kvasir_certificates::{Authority, Certificate, Issued, date as written_date};
 use tempfile::NamedTempFile;
 
 use super::refused;
+use crate::credentials::read_pem;
 use crate::failure::Failure;
 
 /// Certificates are for everybody, keys for their owner.
@@ -66,7 +67,7 @@ impl Folder<'_> {
 
     fn read(&self, name: &str) -> Result<String, Failure> {
         let path = self.0.join(name);
-        std::fs::read_to_string(&path).map_err(|error| {
+        read_pem(&path).map_err(|error| {
             Failure::error(
                 format!("{} cannot be read: {error}", path.display()),
                 "name the folder of a CA by --ca-dir; `kvasir cert ca --out DIR` makes one",

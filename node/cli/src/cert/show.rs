@@ -10,6 +10,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::refused;
+use crate::credentials::read_pem;
 use crate::failure::{Exit, Failure};
 use crate::harmless::escaped;
 use crate::output::{self, Format};
@@ -97,14 +98,14 @@ fn of_file(file: &Path, now: SystemTime) -> Result<Vec<Row>, Failure> {
     let unreadable = |file: &Path, error: std::io::Error| {
         Failure::error(format!("{} cannot be read: {error}", file.display()), "name another file")
     };
-    let text = std::fs::read_to_string(file).map_err(|error| unreadable(file, error))?;
+    let text = read_pem(file).map_err(|error| unreadable(file, error))?;
     let of_this = |mut failure: Failure| {
         failure.message = format!("{}: {}", file.display(), failure.message);
         failure
     };
     let all = Certificate::all_from_pem(&text).map_err(refused).map_err(of_this)?;
     let key_file = file.with_extension("key");
-    let key = match std::fs::read_to_string(&key_file) {
+    let key = match read_pem(&key_file) {
         Ok(key) if key_file != file => Some(key),
         // Some keep both in one file.
         _ if text.contains("PRIVATE KEY-----") => Some(text.clone()),

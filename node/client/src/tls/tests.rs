@@ -160,3 +160,28 @@ fn what_cannot_be_used_is_named() {
     assert_eq!(made(ca, &node.certificate, &other.key), Unusable::Mismatch);
     assert!(trusting(&authority, None).for_name("a b").is_err());
 }
+
+#[tokio::test]
+async fn a_self_signed_server_is_accepted_only_by_its_very_certificate_name_and_dates() {
+    let self_signed = |name: &str, until: i32| {
+        let (key, mut wanted) = (
+            rcgen::KeyPair::generate().unwrap(),
+            rcgen::CertificateParams::new([name.into()]).unwrap(),
+        );
+        wanted.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        wanted.not_after = rcgen::date_time_ymd(until, 1, 1);
+        Issued { certificate: wanted.self_signed(&key).unwrap().pem(), key: key.serialize_pem() }
+    };
+    let asked = async |shown: &Issued, trusted: &Issued| {
+        ask(&serve(shown, None).await, Tls::new(trusted.certificate.as_bytes(), None).ok()).await
+    };
+    let (good, expired, other) = (
+        self_signed("127.0.0.1", 2999),
+        self_signed("127.0.0.1", 2001),
+        self_signed("other", 2999),
+    );
+    assert_eq!(asked(&good, &good).await.unwrap(), "ok");
+    assert_eq!(distrust(asked(&good, &other).await), Distrust::UnknownCa);
+    assert_eq!(distrust(asked(&expired, &expired).await), Distrust::Expired);
+    assert!(matches!(distrust(asked(&other, &other).await), Distrust::WrongName { .. }));
+}

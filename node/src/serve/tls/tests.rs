@@ -276,3 +276,28 @@ async fn who_would_not_be_let_in_any_more_does_not_stay() {
         assert!(!is_heard(second).await, "{port:?}: its authority was given up");
     }
 }
+
+#[test]
+fn a_reload_never_weakens_what_is_in_force() {
+    let (ours, stranger) = (authority(), authority());
+    let side = side(&ours, "demo", TlsLevel::Prefer);
+    let before = side.tls.summary();
+    for (trusted, why) in [(&[&ours][..], "vouches"), (&[&ours, &stranger], "kvasir:peer:")] {
+        write(side.dir.path(), stranger.pem(), trusted);
+        assert!(side.tls.look_again(now()).unwrap_err().why.contains(why), "{why}");
+        assert_eq!(side.tls.summary(), before);
+    }
+    std::fs::write(side.dir.path().join("levels"), "peers: off").unwrap();
+    assert!(side.tls.look_again(now()).unwrap(), "now it was asked for");
+}
+
+#[test]
+fn a_chain_expires_with_its_first_certificate() {
+    let (ours, dir) = (authority(), tempfile::tempdir().unwrap());
+    let short = Authority::create(&cluster("between"), now(), 2 * DAY).unwrap();
+    let mut issued = node(&ours, "demo");
+    issued.certificate = format!("\u{feff}{}{}", issued.certificate, short.pem().certificate);
+    write(dir.path(), &issued, &[&ours]);
+    let expires = opened(dir.path(), TlsLevel::Require).unwrap().summary().expires;
+    assert_eq!(UNIX_EPOCH + Duration::from_secs(expires), short.certificate().not_after);
+}
