@@ -69,6 +69,9 @@ pub async fn observe(
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(eyes.client.clone(), &namespace);
     let volumes = answered(claims.list(&mine)).await?.items.into_iter();
     let volumes = volumes.map(|claim| volume(&cluster, &claim));
+    // Somebody may put the label on a claim of their own, such as one for backups. That is never resized or deleted.
+    let volumes =
+        volumes.filter(|it| it.name == names::volume(&names::pod(&cluster, &it.rack, it.ordinal)));
     let volumes: BTreeMap<String, VolumeSeen> =
         volumes.map(|volume| (volume.name.clone(), volume)).collect();
     let sets = sets(&cluster, &objects);

@@ -3,8 +3,8 @@
 //! One is replaced atomically (a new file, synced, renamed over the old one), so that it is whole at any moment at which
 //! the process is killed.
 
-use std::fs::OpenOptions;
-use std::io::{Read, Write};
+use std::fs::{File, OpenOptions};
+use std::io::{Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -12,6 +12,7 @@ use rustix::fs::OFlags;
 use rustix::io::Errno;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use sha2::{Digest, Sha256};
 
 use crate::failure::Failure;
 
@@ -19,6 +20,8 @@ use crate::failure::Failure;
 pub const FORMAT: u32 = 1;
 /// Files with data of the cluster, or about it, are for whoever runs the command alone.
 pub const PRIVATE: u32 = 0o600;
+/// How many bytes a [`digest`] is taken over, at most.
+pub const WINDOW: u64 = 64 * 1024;
 /// More than any state has: a cursor and a few numbers.
 const STATE_MAX_BYTES: u64 = 1 << 20;
 
@@ -44,19 +47,38 @@ pub fn load<State: DeserializeOwned>(
     }
 }
 
+/// Refuses to discard a file that `--state` names and that holds no state: `--restart` is no licence for that.
+pub fn check_discardable<State: DeserializeOwned>(path: &Path) -> Result<(), Failure> {
+    match read(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        Ok(text) if text.is_empty() || serde_json::from_slice::<State>(&text).is_ok() => Ok(()),
+        _ => Err(Failure::usage(
+            format!(
+                "{} is not a state file of this command, and is not overwritten",
+                path.display()
+            ),
+            "name another file by --state, or remove this one",
+        )),
+    }
+}
+
+/// SHA-256 of a range of a file, by which a state recognises that file.
+pub fn digest(file: &mut File, from: u64, count: u64) -> std::io::Result<String> {
+    file.seek(SeekFrom::Start(from))?;
+    let mut bytes = Vec::new();
+    file.take(count).read_to_end(&mut bytes)?;
+    Ok(Sha256::digest(&bytes).iter().fold(String::new(), |out, byte| out + &format!("{byte:02x}")))
+}
+
 /// Replaces one.
 pub fn save(path: &Path, state: &impl Serialize) -> Result<(), Failure> {
     let replace = || -> std::io::Result<()> {
-        let new = beside(path, ".new");
-        // What stands there is left from a killed command, or a link that somebody put there: never written through.
-        match std::fs::remove_file(&new) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(PRIVATE).open(&new)?;
+        let folder = path.parent().unwrap_or(Path::new(""));
+        let mut file = tempfile::Builder::new().prefix(".kvasir-state-").tempfile_in(folder)?;
         file.write_all(&serde_json::to_vec_pretty(state)?)?;
-        file.sync_data()?;
-        std::fs::rename(&new, path)
+        file.as_file().sync_data()?;
+        file.persist(path)?;
+        Ok(())
     };
     replace().map_err(|error| {
         Failure::error(

@@ -20,7 +20,7 @@ use super::set_aside::set_aside;
 use crate::small_files::SmallFiles;
 
 /// Name of the small file: the generation as eight bytes.
-pub const FILE: &str = "generation";
+pub const FILE: &str = super::identity::GENERATION_FILE;
 
 /// How often a node looks at what the others reached.
 const BEAT: Duration = Duration::from_secs(1);

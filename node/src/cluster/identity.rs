@@ -19,6 +19,11 @@ pub const FILE: &str = "member";
 pub const MARKS_FILE: &str = "marks";
 /// Where copies are noted that this node gives or gave to others.
 pub const HANDOVERS_FILE: &str = "handovers";
+/// Name of the file with the generation.
+pub const GENERATION_FILE: &str = "generation";
+/// All files that the control thread keeps in the data directory.
+pub const FILES: [&str; 6] =
+    [FILE, MARKS_FILE, HANDOVERS_FILE, GENERATION_FILE, finding::FILE, tenures::FILE];
 
 /// The identity of one run of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

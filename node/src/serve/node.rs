@@ -13,7 +13,8 @@ use kvasir_core::handoff::{Cap, Pace};
 use kvasir_core::merkle::Schedule;
 use kvasir_core::ring::Handovers;
 use kvasir_core::version::Minter;
-use kvasir_storage::{NoObserver, OpenError, Store};
+use kvasir_storage::meta::TEMPORARY_SUFFIX;
+use kvasir_storage::{Disk, NoObserver, OpenError, Store};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::{Mutex, watch};
@@ -69,12 +70,19 @@ pub enum StartError {
     #[error("{0}")]
     Identity(#[from] IdentityError),
     /// The data directory could not be made.
-    #[error("cannot create {path}: {error}")]
+    #[error(
+        "cannot create {path}: {error}. try: --set node.data_dir=DIR, with a directory that this user may write"
+    )]
     Directory {
         path: String,
         /// Why.
         error: std::io::Error,
     },
+    /// The data directory is somebody else's.
+    #[error(
+        "{0} was not written by this node, which needs that name. try: an empty directory as node.data_dir"
+    )]
+    Foreign(String),
     /// Certificates cannot be used.
     #[error("{0}")]
     Tls(#[from] TlsError),
@@ -128,6 +136,7 @@ pub fn open(
     let made = world.disk.create_dir(dir).and_then(|()| world.disk.sync_dir(parent));
     made.map_err(|error| StartError::Directory { path: dir.display().to_string(), error })?;
     let files = SmallFiles::new(world.disk.clone(), world.maintenance.clone(), dir);
+    refuse_foreign_files(&files, &*world.disk, dir)?;
     identity::look_for_loss(&files, &*world.disk, &dir.join("store"))?;
     let secret = identity::cluster_secret(&files)?;
     let (repair, datacenter) = (&config.repair, &config.node.datacenter);
@@ -185,6 +194,23 @@ pub fn open(
     tracing::info!(node = %identity.node, boot = identity.boot, "the volume is open");
     let parts = ControlParts { acceptor, files, inbox, nonce, finding, tenures, handovers };
     Ok((Arc::new(shared), parts))
+}
+
+/// A first start must not take over a directory in which it would overwrite somebody's file.
+fn refuse_foreign_files(files: &SmallFiles, disk: &dyn Disk, dir: &Path) -> Result<(), StartError> {
+    let names = |dir: &Path| disk.list(dir).unwrap_or_default();
+    // The store is created before any of these files.
+    if names(&dir.join("store")).iter().any(|name| name == "LOCK")
+        || files.load(identity::FILE).is_ok_and(|member| member.is_some())
+    {
+        return Ok(());
+    }
+    let is_needed =
+        |name: &str| [FAILURES, copying::FILE].contains(&name) || identity::FILES.contains(&name);
+    match names(dir).iter().find(|name| is_needed(name.trim_end_matches(TEMPORARY_SUFFIX))) {
+        Some(name) => Err(StartError::Foreign(dir.join(name).display().to_string())),
+        None => Ok(()),
+    }
 }
 
 /// Who may do what, as the access file says at the start.

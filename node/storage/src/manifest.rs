@@ -69,7 +69,7 @@ pub(crate) fn sidecar_path(tables: &Path, id: u64) -> PathBuf {
 /// The number in the name of a table or sidecar.
 pub(crate) fn number_of(name: &str) -> Option<u64> {
     let (number, ending) = name.split_once('.')?;
-    matches!(ending, "table" | "observer").then(|| u64::from_str_radix(number, 16).ok()).flatten()
+    matches!(ending, "table" | "observer").then(|| meta::file_number(number)).flatten()
 }
 
 /// Writes an observer's state, synced; its name is not yet.

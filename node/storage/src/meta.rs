@@ -29,6 +29,11 @@ pub fn load(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, OpenError> 
     }
 }
 
+/// The number in the name of a file, if it is written exactly as the store writes it. Other files are left alone.
+pub(crate) fn file_number(stem: &str) -> Option<u64> {
+    u64::from_str_radix(stem, 16).ok().filter(|number| format!("{number:016x}") == stem)
+}
+
 /// A file's bytes, `None` if there is no such file.
 pub(crate) fn read_whole(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, IoFailure> {
     let reader = match disk.open_read(path) {

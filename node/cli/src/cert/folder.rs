@@ -46,18 +46,46 @@ impl Folder<'_> {
         if self.0.join("ca.key").symlink_metadata().is_ok() {
             return Err(self.taken("ca.key", "no node and no user should have the key of the CA"));
         }
-        if self.0.join("tls.crt").symlink_metadata().is_ok() {
-            let earlier = self.read("tls.crt").and_then(|text| first(&text));
-            if earlier.map_or(true, |earlier| earlier.uris != certificate.uris) {
-                return Err(self.taken("tls.crt", "it is the certificate of somebody else"));
+        let earlier = self.read("tls.crt").and_then(|text| first(&text)).ok();
+        let earlier = earlier.filter(|earlier| earlier.uris == certificate.uris);
+        for name in ["tls.crt", "tls.key"] {
+            if earlier.is_none() && self.0.join(name).symlink_metadata().is_ok() {
+                return Err(self.taken(name, "it belongs to somebody else"));
             }
         }
+        let writes_trusted = self.needs_trusted(trusted, earlier.as_ref())?;
         self.make()?;
+        if writes_trusted {
+            self.write("ca.crt", trusted, PUBLIC, true)?;
+        }
         // A node that reads in between finds a key that does not match, and keeps what it has until the next look.
-        self.write("ca.crt", trusted, PUBLIC, true)?;
         self.write("tls.key", &issued.key, SECRET, true)?;
         self.write("tls.crt", &issued.certificate, PUBLIC, true)?;
         Ok(certificate)
+    }
+
+    /// Whether `ca.crt` is to be written. No CA is dropped from it, except the issuer of the `earlier` certificate when
+    /// that is all it holds.
+    fn needs_trusted(&self, trusted: &str, earlier: Option<&Certificate>) -> Result<bool, Failure> {
+        if self.0.join("ca.crt").symlink_metadata().is_err() {
+            return Ok(true);
+        }
+        let foreign =
+            || self.taken("ca.crt", "it holds other CAs; append the new one to it yourself");
+        let there = Certificate::all_from_pem(&self.read("ca.crt")?).map_err(|_| foreign())?;
+        let wanted = Certificate::all_from_pem(trusted).map_err(refused)?;
+        let has_others = there.iter().any(|one| !wanted.contains(one));
+        if wanted.iter().all(|one| there.contains(one)) {
+            if has_others {
+                eprintln!(
+                    "warning: {}/ca.crt also trusts other CAs, and is left as it is",
+                    self.0.display()
+                );
+            }
+            return Ok(false);
+        }
+        let is_earlier_issuer = matches!((&there[..], earlier), ([one], Some(earlier)) if one.subject == earlier.issuer);
+        if has_others && !is_earlier_issuer { Err(foreign()) } else { Ok(true) }
     }
 
     fn make(&self) -> Result<(), Failure> {

@@ -77,3 +77,25 @@ fn what_is_there_of_somebody_else_stays() {
     let word = cert(dir, "show word").unwrap_err();
     assert!(word.message.contains("no file, no folder and no server"), "{word}");
 }
+
+#[test]
+fn a_lone_key_and_added_cas_are_never_overwritten() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path();
+    let text = |file: &str| std::fs::read_to_string(dir.join(file)).unwrap();
+    for line in ["ca --out DIR/ca", "ca --out DIR/other"] {
+        cert(dir, line).unwrap();
+    }
+    let node = "node --ca-dir DIR/ca --out DIR --name a";
+    for (file, from) in [("tls.key", "other/ca.key"), ("ca.crt", "other/ca.crt")] {
+        std::fs::write(dir.join(file), text(from)).unwrap();
+        assert!(cert(dir, node).unwrap_err().message.contains(file));
+        assert_eq!(text(file), text(from));
+        std::fs::remove_file(dir.join(file)).unwrap();
+    }
+    cert(dir, node).unwrap();
+    let both = text("ca.crt") + &text("other/ca.crt");
+    std::fs::write(dir.join("ca.crt"), &both).unwrap();
+    cert(dir, &node.replace("DIR/ca", "DIR/other")).unwrap();
+    assert_eq!(text("ca.crt"), both, "the second step of a CA rotation keeps the first");
+}

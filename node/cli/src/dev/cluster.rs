@@ -54,6 +54,9 @@ impl Cluster {
         settings: Vec<String>,
     ) -> Result<Self, Failure> {
         let plans = shape.plan(base, folder)?;
+        if !shape.formed {
+            plans.iter().try_for_each(check_folder)?;
+        }
         let nodes = plans.iter().cloned().map(Node::new).collect();
         let (folder, ids) = (folder.to_path_buf(), vec![NodeId::nil(); plans.len()]);
         let links = Links::default();
@@ -161,6 +164,7 @@ impl Cluster {
         shape.check()?;
         let plans = shape.plan(self.base, &self.folder)?;
         let number = self.nodes.len();
+        check_folder(&plans[number])?;
         self.nodes.push(Node::new(plans[number].clone()));
         (self.plans, self.shape) = (plans, shape);
         self.ids.push(NodeId::nil());
@@ -398,4 +402,17 @@ fn admin(plans: &[NodePlan], total: Duration) -> Result<Client, Failure> {
     let servers = servers::parse("--admin", &joined(plans, NodePlan::admin_url), 0)?;
     let tls = plans.first().map(NodePlan::credentials).unwrap_or_default().tls()?;
     Client::new("--admin", servers, Bounds { total, attempt: total, tries: 1 }).with_tls(tls)
+}
+
+/// Refuses a folder that holds something and was not made for this node.
+fn check_folder(plan: &NodePlan) -> Result<(), Failure> {
+    let is_empty = std::fs::read_dir(&plan.folder).map_or(true, |mut files| files.next().is_none());
+    let config = std::fs::read_to_string(plan.config()).unwrap_or_default();
+    if is_empty || config.contains(&format!("machine: dev-{}\n", plan.number)) {
+        return Ok(());
+    }
+    Err(Failure::usage(
+        format!("{} holds files that `kvasir dev` did not write", plan.folder.display()),
+        "choose another folder with --keep DIR",
+    ))
 }

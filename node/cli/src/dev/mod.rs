@@ -118,10 +118,10 @@ async fn live(arguments: &Dev) -> Result<u8, Failure> {
     let shape = shape(arguments, folder.path())?;
     shape.check()?;
     let (base, settings) = (arguments.base_port, arguments.settings.clone());
-    if shape.tls {
+    let mut cluster = Cluster::new(shape, base, folder.path(), settings)?;
+    if cluster.shape.tls {
         cert::for_this_machine(&folder.path().join(plan::CERTIFICATES))?;
     }
-    let mut cluster = Cluster::new(shape, base, folder.path(), settings)?;
     cluster.save()?;
     let mut stopping = Stopping::new()?;
     let up = tokio::select! {

@@ -171,6 +171,9 @@ impl Out {
             return Ok((Self::Stdout(std::io::stdout()), fresh));
         };
         let state_path = arguments.state.clone().unwrap_or_else(|| state::default_path(path));
+        if let Some(path) = arguments.state.as_ref().filter(|_| arguments.restart) {
+            crate::state_file::check_discardable::<State>(path)?;
+        }
         let earlier = if arguments.restart { None } else { State::load(&state_path)? };
         let has_data = std::fs::metadata(path).is_ok_and(|file| file.is_file() && file.len() > 0);
         if earlier.is_none() && has_data && !arguments.restart {
@@ -179,8 +182,10 @@ impl Out {
                 "name another file, or write over this one with --restart",
             ));
         }
+        if let Some(earlier) = &earlier {
+            earlier.check(&state_path, &arguments.bucket, arguments.prefix.as_deref(), path)?;
+        }
         let state = earlier.unwrap_or(fresh);
-        state.check(&state_path, &arguments.bucket, arguments.prefix.as_deref(), path)?;
         let failed = |error: std::io::Error| unwritable(path, &error);
         let mut options = OpenOptions::new();
         let file = options.create(true).truncate(false).write(true).mode(PRIVATE).open(path);
@@ -222,7 +227,7 @@ impl Out {
     fn save(&mut self, at: &State) -> Result<(), Failure> {
         let Self::File { file, path, state, saved } = self else { return Ok(()) };
         let bytes = sync(file).map_err(|error| unwritable(path, &error))?;
-        State { bytes, ..at.clone() }.save(state)?;
+        State { bytes, tail: state::tail(path, bytes), ..at.clone() }.save(state)?;
         *saved = Instant::now();
         Ok(())
     }

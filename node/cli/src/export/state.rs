@@ -3,12 +3,14 @@
 //! It is replaced only after the output was synced, so that the output holds at least what
 //! it says. The cursor says itself to which cluster, bucket and prefix it belongs; a node refuses another.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
-use crate::state_file::{self, FORMAT, beside, unusable};
+use crate::state_file::{self, FORMAT, WINDOW, beside, digest, unusable};
 
 /// With another one of these both are kept.
 const KEEP: &str = "--out";
@@ -26,13 +28,16 @@ pub struct State {
     pub bytes: u64,
     /// Keys in them.
     pub keys: u64,
+    /// Digest of the last of these bytes: another file of the same name is not truncated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tail: Option<String>,
 }
 
 impl State {
     /// The beginning of an export.
     pub fn new(bucket: &str, prefix: Option<&str>) -> Self {
         let (bucket, prefix) = (bucket.to_owned(), prefix.unwrap_or_default().to_owned());
-        Self { format: FORMAT, bucket, prefix, cursor: None, bytes: 0, keys: 0 }
+        Self { format: FORMAT, bucket, prefix, cursor: None, bytes: 0, keys: 0, tail: None }
     }
 
     /// Reads a state file; none when there is none.
@@ -62,6 +67,10 @@ impl State {
             );
             return Err(unusable(path, &why, KEEP));
         }
+        let is_same = self.tail.is_none() || self.tail == tail(out, self.bytes);
+        if !is_same || length > self.bytes && !line_begins_at(out, self.bytes) {
+            return Err(unusable(path, &format!("{} has changed since", out.display()), KEEP));
+        }
         Ok(())
     }
 
@@ -69,6 +78,21 @@ impl State {
     pub fn save(&self, path: &Path) -> Result<(), Failure> {
         state_file::save(path, self)
     }
+}
+
+/// See [`State::tail`]; none where nothing was written, or not to a file.
+pub fn tail(out: &Path, bytes: u64) -> Option<String> {
+    if bytes == 0 {
+        return None;
+    }
+    digest(&mut File::open(out).ok()?, bytes.saturating_sub(WINDOW), bytes.min(WINDOW)).ok()
+}
+
+/// Whether what follows `offset` is what a killed export leaves: a line, or zeros after a power loss.
+fn line_begins_at(out: &Path, offset: u64) -> bool {
+    let mut head = [0; 5];
+    let read = File::open(out).and_then(|file| file.read_at(&mut head, offset));
+    read.is_ok_and(|read| b"{\"key".starts_with(&head[..read]) || head == [0; 5])
 }
 
 /// Where the state file of an output is unless another is named: beside it.

@@ -187,3 +187,24 @@ fn what_another_wrote_is_not_written_over() {
         assert!(start(&url, &out, &[]).await.unwrap_err().next.contains("--restart"));
     });
 }
+
+#[test]
+fn a_leftover_state_is_no_licence_to_touch_other_files() {
+    run_local(async {
+        for stopped_at in [0, 12] {
+            let (dir, fake) = (tempfile::tempdir().unwrap(), Rc::new(Fake::default()));
+            let (url, out) = (fake.clone().serve().await, dir.path().join("out"));
+            let (other, mine) = (dir.path().join("out.kvasir-export.new"), "mine\n".repeat(1_000));
+            std::fs::write(&other, &mine).unwrap();
+            fake.fails_from.set(Some(stopped_at));
+            start(&url, &out, &[]).await.unwrap_err();
+            fake.fails_from.set(None);
+            std::fs::write(&out, &mine).unwrap();
+            assert!(start(&url, &out, &[]).await.unwrap_err().message.contains("has changed"));
+            let refused =
+                start(&url, &out, &["--restart", "--state", other.to_str().unwrap()]).await;
+            assert!(refused.unwrap_err().message.contains("not a state file"));
+            assert!([out, other].iter().all(|file| std::fs::read_to_string(file).unwrap() == mine));
+        }
+    });
+}

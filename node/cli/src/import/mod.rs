@@ -183,6 +183,9 @@ pub async fn import(arguments: &Import) -> Result<Exit, Failure> {
     // Only a regular file with a name can be resumed: a pipe cannot be read again.
     let named = metadata.is_file() && arguments.file.as_os_str() != STDIN;
     let state_path = named.then_some(state_path);
+    if let Some(path) = arguments.state.as_ref().filter(|_| named && arguments.restart) {
+        crate::state_file::check_discardable::<State>(path)?;
+    }
     let earlier = match &state_path {
         Some(path) if !arguments.restart => State::load(path)?,
         _ => None,

@@ -5,22 +5,17 @@
 //! one that was edited, is refused instead of being continued in the middle.
 
 use std::fs::File;
-use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 use super::layout::Form;
 use super::prefix::Place;
 use crate::failure::Failure;
-use crate::state_file::{self, FORMAT, beside, unusable};
+use crate::state_file::{self, FORMAT, WINDOW, beside, digest, unusable};
 
 /// With another one of these both are kept.
 const KEEP: &str = "--state";
-
-/// How many bytes each digest is taken over, at most.
-const WINDOW: u64 = 64 * 1024;
 
 /// What a state file holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,13 +97,6 @@ impl State {
 /// Where the state file of an input is unless another is named: beside it.
 pub fn default_path(input: &Path) -> PathBuf {
     beside(input, ".kvasir-import")
-}
-
-fn digest(file: &mut File, from: u64, count: u64) -> std::io::Result<String> {
-    file.seek(SeekFrom::Start(from))?;
-    let mut bytes = Vec::new();
-    file.take(count).read_to_end(&mut bytes)?;
-    Ok(Sha256::digest(&bytes).iter().fold(String::new(), |out, byte| out + &format!("{byte:02x}")))
 }
 
 #[cfg(test)]

@@ -116,7 +116,8 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        File::open(dir)?.sync_all()
+        // The parent of a bare name is the empty path.
+        File::open(Path::new(".").join(dir))?.sync_all()
     }
 
     fn create_dir(&self, dir: &Path) -> io::Result<()> {

@@ -39,10 +39,13 @@ pub(crate) struct Replayed {
 /// The numbers of the segments of a directory, ascending.
 pub(crate) fn segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, IoFailure> {
     let names = disk.list(dir).map_err(|error| IoFailure::new(dir, "list", &error))?;
-    let id = |name: &String| u64::from_str_radix(name.strip_suffix(".log")?, 16).ok();
-    let mut ids: Vec<u64> = names.iter().filter_map(id).collect();
+    let mut ids: Vec<u64> = names.iter().filter_map(|name| segment_id(name)).collect();
     ids.sort_unstable();
     Ok(ids)
+}
+
+fn segment_id(name: &str) -> Option<u64> {
+    meta::file_number(name.strip_suffix(".log")?)
 }
 
 /// Hands every record above `floor` to `apply`, in order.
@@ -75,7 +78,10 @@ pub(crate) fn replay(
 /// Removes what a crash left of replacing or removing a segment.
 fn remove_leftovers(disk: &dyn Disk, dir: &Path) -> Result<(), IoFailure> {
     let names = disk.list(dir).map_err(|error| IoFailure::new(dir, "list", &error))?;
-    for name in names.iter().filter(|name| name.ends_with(meta::TEMPORARY_SUFFIX)) {
+    for name in names
+        .iter()
+        .filter(|name| name.strip_suffix(meta::TEMPORARY_SUFFIX).and_then(segment_id).is_some())
+    {
         // It only takes space.
         let _ = disk.remove(&dir.join(name));
     }
