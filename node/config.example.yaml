@@ -1,7 +1,7 @@
 # A Kvasir node with every setting at its default. Check a file of your own with `kvasir config check FILE`.
 # Any setting can also be given as --set section.key=value or as KVASIR_SECTION__KEY in the environment.
 # What all nodes must agree on (copies per data center, buckets) is not here: it stands in the cluster
-# document, which `POST /v1/cluster/init` makes.
+# document, which `kvasir init` makes.
 
 node:
   # Where the node keeps its data and its identity. One process at a time.

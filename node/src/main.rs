@@ -53,11 +53,11 @@ fn main() -> ExitCode {
         return plugin::run();
     }
     match Arguments::parse().word {
-        Word::Serve(arguments) => match arguments.sources.load() {
+        Word::Serve(arguments) => match arguments.load() {
             Ok(config) => {
                 let faults = faults::Faults::default();
                 serve::leash::attach(arguments.exit_with_stdin, faults.clone());
-                serve::run(config, faults)
+                serve::run(config, faults, arguments.single_node)
             }
             Err(failure) => cli::finish(Err(failure)),
         },

@@ -22,12 +22,13 @@ pub struct Sources {
 /// Arguments of `kvasir serve`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Examples:
+  kvasir serve --single-node
   kvasir serve --config node.yaml
-  kvasir serve --set node.data_dir=/var/lib/kvasir --set http.listen=0.0.0.0:8098
+  kvasir serve --set node.data_dir=/var/lib/kvasir --set node.advertise=node1 --set http.listen=0.0.0.0:8098
   KVASIR_STORAGE__CACHE_BYTES=1GiB kvasir serve -c node.yaml
 
 Sources, later ones win: defaults, the file, KVASIR_SECTION__KEY in the environment, --set. Several
-nodes form a cluster once, by POST /v1/cluster/init on the admin port of one of them.
+nodes form a cluster once, with `kvasir init`.
 
 SIGTERM or Ctrl-C stops gracefully. Exit codes: 0 stopped, 1 error, 2 usage, 65 corrupt data, 74 the
 disk failed.")]
@@ -35,6 +36,9 @@ pub struct Serve {
     /// File and settings
     #[command(flatten)]
     pub sources: Sources,
+    /// Form a cluster of this node alone at its first start. It keeps one replica of every key, even if nodes join later
+    #[arg(long)]
+    pub single_node: bool,
     /// Stop when standard input ends; the parent holds the other end
     #[arg(long, hide = true)]
     pub exit_with_stdin: bool,
@@ -66,6 +70,26 @@ pub struct Check {
     /// Only say whether it is right
     #[arg(short, long)]
     pub quiet: bool,
+}
+
+impl Serve {
+    /// The configuration of the node.
+    pub fn load(&self) -> Result<Config, Failure> {
+        if !self.single_node {
+            return self.sources.load();
+        }
+        // No other node has to reach it, so a port on all addresses needs no advertised host.
+        let mut local = self.sources.clone();
+        local.settings.insert(0, "node.advertise=127.0.0.1".to_owned());
+        let config = self.sources.load().or_else(|_| local.load())?;
+        if !config.node.seeds.is_empty() {
+            return Err(Failure::usage(
+                "--single-node contradicts node.seeds",
+                "leave out one of them; `kvasir init` forms a cluster of several nodes",
+            ));
+        }
+        Ok(config)
+    }
 }
 
 impl Sources {

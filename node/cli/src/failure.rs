@@ -111,7 +111,10 @@ impl Failure {
             Some(false) if exit == Exit::Unavailable => message += "; nothing was applied",
             _ => {}
         }
-        let next = problem.hint.clone().unwrap_or_else(|| match exit {
+        // The node's own hint is about an HTTP header.
+        let token = (problem.code == "token_required")
+            .then(|| "pass a token with --token-file FILE, or set KVASIR_TOKEN_FILE".to_owned());
+        let next = token.or(problem.hint).unwrap_or_else(|| match exit {
             Exit::Unavailable => {
                 "`kvasir status` shows which nodes are down; then try again".into()
             }

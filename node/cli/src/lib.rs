@@ -49,6 +49,8 @@ const ADMIN_PORT: u16 = 9098;
 /// Commands that talk to a cluster.
 #[derive(Debug, Subcommand)]
 pub enum Word {
+    /// Form a cluster from nodes that have just been started
+    Init(cluster::init::Init),
     /// Store a value under a key
     Put(values::Put),
     /// Read the value of a key
@@ -61,7 +63,7 @@ pub enum Word {
     Import(import::Import),
     /// Write every key of a bucket as a line that import reads
     Export(export::Export),
-    /// Backups: create, list, verify, restore, delete
+    /// Backups: create, list, verify, restore, abandon, delete
     #[command(subcommand)]
     Backup(Box<backup::BackupWord>),
     /// Is my data safe now? Nodes, copies, operations
@@ -203,6 +205,7 @@ pub fn finish(outcome: Result<Exit, Failure>) -> ExitCode {
 
 async fn dispatch(word: &Word) -> Result<Exit, Failure> {
     match word {
+        Word::Init(arguments) => cluster::init::init(arguments).await,
         Word::Put(arguments) => values::put(arguments).await,
         Word::Get(arguments) => values::get(arguments).await,
         Word::Del(arguments) => values::del(arguments).await,

@@ -1,5 +1,10 @@
 //! `kvasir token`: secrets by which users prove who they are.
 
+use std::fs::OpenOptions;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
 use clap::{Args, Subcommand};
 use kvasir_core::access::token::{SecretHash, Token, make};
 use rand::TryRng;
@@ -21,11 +26,15 @@ pub enum TokenWord {
 #[command(after_help = "Examples:
   kvasir token new shop
   kvasir token new shop -o json
+  HASH=$(kvasir token new shop --out shop.token)
 
-Nothing is stored: the token is shown this once. The access file of the nodes takes the hash alone.")]
+Without --out nothing is stored: the token is shown this once. The access file of the nodes takes the hash alone.")]
 pub struct New {
     /// Name of the user, as it stands in the access file
     pub user: String,
+    /// Write the token to this new file, and print only its hash
+    #[arg(long, value_name = "FILE")]
+    pub out: Option<PathBuf>,
     /// How the result is written
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub output: Format,
@@ -33,13 +42,18 @@ pub struct New {
 
 /// Runs one of the token commands.
 pub fn run(word: &TokenWord) -> Result<Exit, Failure> {
-    let TokenWord::New(New { user, output }) = word;
+    let TokenWord::New(New { user, out, output }) = word;
     let mut random = [0; 32];
     SysRng.try_fill_bytes(&mut random).map_err(|error| {
         Failure::error(format!("the system gives no random numbers: {error}"), "try it again")
     })?;
     let (token, hash) = drawn(user, &random)?;
+    if let Some(path) = out {
+        save(path, &token)?;
+    }
     match output {
+        Format::Json if out.is_some() => say(&json!({"hash": hash}).to_string())?,
+        Format::Table if out.is_some() => say(&hash)?,
         Format::Json => say(&json!({"token": token, "hash": hash}).to_string())?,
         Format::Table => say(&format!(
             "token, for {user} alone:        {token}\n\
@@ -47,6 +61,16 @@ pub fn run(word: &TokenWord) -> Result<Exit, Failure> {
         ))?,
     }
     Ok(Exit::Ok)
+}
+
+fn save(path: &Path, token: &str) -> Result<(), Failure> {
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+    file.and_then(|mut file| writeln!(file, "{token}")).map_err(|error| {
+        Failure::error(
+            format!("{} cannot be created: {error}", path.display()),
+            "name a new file by --out",
+        )
+    })
 }
 
 fn drawn(user: &str, random: &[u8; 32]) -> Result<(String, String), Failure> {

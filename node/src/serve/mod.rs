@@ -7,6 +7,7 @@
 
 pub mod access_file;
 pub mod admin;
+mod first_start;
 pub mod leash;
 pub mod logging;
 mod memory;
@@ -49,14 +50,14 @@ pub const EXIT_DATA: u8 = 65;
 /// The disk failed (`EX_IOERR`).
 pub const EXIT_DISK: u8 = 74;
 
-/// Runs a node until it is told to stop. `faults` are shown to its peers.
-pub fn run(config: Config, faults: Faults) -> ExitCode {
+/// Runs a node until it is told to stop. `faults` are shown to its peers. A `single_node` forms a cluster by itself.
+pub fn run(config: Config, faults: Faults, single_node: bool) -> ExitCode {
     if let Err(error) = logging::start(&config.log) {
         eprintln!("kvasir serve: {error}");
         return ExitCode::from(2);
     }
     refuse_huge_pages();
-    match start(config, faults) {
+    match start(config, faults, single_node) {
         Ok(code) => code,
         Err(error) => {
             tracing::error!(%error, "the node did not start");
@@ -125,7 +126,7 @@ fn outside(
     })
 }
 
-fn start(config: Config, faults: Faults) -> Result<ExitCode, StartError> {
+fn start(config: Config, faults: Faults, single_node: bool) -> Result<ExitCode, StartError> {
     let cores = thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let workers = config.workers.threads(cores);
     let (config, workers) = memory::fit(on_this_machine(config), workers, memory::limit());
@@ -172,6 +173,7 @@ fn start(config: Config, faults: Faults) -> Result<ExitCode, StartError> {
             workers,
             "the node is up"
         );
+first_start::run(&control, single_node).await?;
         let tended = (shared.clone(), control.clone());
         let tending =
             tokio::task::spawn_local(async move { node::tend(&tended.0, &tended.1).await });

@@ -93,6 +93,9 @@ pub enum StartError {
         /// Why.
         error: std::io::Error,
     },
+    /// A single node could not form its cluster.
+    #[error("--single-node: {0}")]
+    SingleNode(String),
     /// The gossip settings contradict each other.
     #[error("gossip: {0}")]
     Gossip(String),

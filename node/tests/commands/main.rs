@@ -4,6 +4,7 @@
 
 mod dev;
 mod readme;
+mod setup;
 
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicU16, Ordering};

@@ -10,7 +10,7 @@ fn top() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_path_buf()
 }
 
-fn readme(name: &str) -> String {
+pub fn readme(name: &str) -> String {
     std::fs::read_to_string(top().join(name)).unwrap()
 }
 
@@ -36,7 +36,7 @@ fn commands(heading: &str) -> Vec<String> {
 }
 
 /// The shell commands of a text.
-fn shell(text: &str) -> Vec<String> {
+pub fn shell(text: &str) -> Vec<String> {
     blocks(text).iter().filter_map(|block| Some(block.strip_prefix("sh\n")?.to_owned())).collect()
 }
 
@@ -64,7 +64,7 @@ fn run_against_dev(script: &str) -> Output {
         .unwrap()
 }
 
-fn text_of(output: &Output) -> String {
+pub fn text_of(output: &Output) -> String {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{}\n{errors}", output.status);
     String::from_utf8_lossy(&output.stdout).into_owned()
@@ -139,19 +139,4 @@ fn the_command_line_does_what_is_shown() {
     assert!(said.contains("SAFE"), "{said}");
     assert!(said.contains("imported 2 pairs"), "{said}");
     assert!(said.trim_end().ends_with('2'), "{said}");
-}
-
-#[test]
-fn the_example_configuration_passes_its_check() {
-    let folder = tempfile::tempdir().unwrap();
-    let lines = shell(&readme("node/GUIDE.md")).join("");
-    let script =
-        lines.replace("kvasir serve", ": kvasir serve").replace("kvasir config", "$K config");
-    let output = Command::new("sh")
-        .args(["-euc", &script])
-        .env("K", KVASIR)
-        .current_dir(folder.path())
-        .output()
-        .unwrap();
-    assert!(text_of(&output).contains("data_dir"));
 }

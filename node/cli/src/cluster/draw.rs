@@ -163,7 +163,7 @@ fn state(node: &NodeStatus) -> String {
 
 fn next_step(status: &Status) -> Option<String> {
     if status.safety.verdict == Verdict::Unformed {
-        return Some("form a cluster: POST /v1/cluster/init on the admin port".to_owned());
+        return Some("form a cluster: kvasir init".to_owned());
     }
     if let Some((node, why)) =
         status.nodes.iter().find_map(|node| Some((node, node.load.as_ref()?.failure.as_ref()?)))

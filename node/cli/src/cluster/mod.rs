@@ -5,6 +5,7 @@
 
 pub mod apply;
 mod draw;
+pub mod init;
 pub mod operate;
 pub mod plan;
 pub(crate) mod progress;
@@ -223,7 +224,7 @@ pub(super) async fn ask<T: DeserializeOwned>(client: &Client, target: &str) -> R
             return Err(Failure::new(
                 Exit::Unavailable,
                 format!("{} belongs to no cluster yet", reply.server),
-                "form one: POST /v1/cluster/init on the admin port, or use `kvasir dev`",
+                "form one with `kvasir init`, or use `kvasir dev`",
             ));
         }
         return Err(reply.failure());

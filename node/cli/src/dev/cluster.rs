@@ -11,10 +11,12 @@ use kvasir_core::admin_api::{DocumentAnswer, Problem, Status, problem::code, rou
 use kvasir_core::id::NodeId;
 use tokio::time::Instant;
 
+use super::admin_token::AdminToken;
 use super::child::{Life, Node};
 use super::links::Links;
 use super::plan::{NodePlan, Shape, joined};
 use crate::client::{Ask, Bounds, Client, Repeat};
+use crate::credentials::Credentials;
 use crate::failure::{Exit, Failure};
 use crate::{output, servers};
 
@@ -43,6 +45,7 @@ pub struct Cluster {
     /// Node ids by number, once all nodes have said theirs.
     ids: Vec<NodeId>,
     links: Links,
+    token: AdminToken,
 }
 
 impl Cluster {
@@ -51,7 +54,7 @@ impl Cluster {
         shape: Shape,
         base: u16,
         folder: &Path,
-        settings: Vec<String>,
+        mut settings: Vec<String>,
     ) -> Result<Self, Failure> {
         let plans = shape.plan(base, folder)?;
         if !shape.formed {
@@ -59,8 +62,8 @@ impl Cluster {
         }
         let nodes = plans.iter().cloned().map(Node::new).collect();
         let (folder, ids) = (folder.to_path_buf(), vec![NodeId::nil(); plans.len()]);
-        let links = Links::default();
-        Ok(Self { nodes, shape, plans, base, folder, settings, ids, links })
+        let (links, token) = (Links::default(), AdminToken::for_settings(&mut settings)?);
+        Ok(Self { nodes, shape, plans, base, folder, settings, ids, links, token })
     }
 
     /// The shape that a folder tells of, if there is one.
@@ -196,7 +199,7 @@ impl Cluster {
     }
 
     async fn ask_id(&self, number: usize) -> Result<NodeId, Failure> {
-        let client = admin(&self.plans[number..=number], Duration::from_secs(5))?;
+        let client = self.admin(&self.plans[number..=number], Duration::from_secs(5))?;
         let reply = client.ask(&Ask::get(routes::STATUS)).await?;
         let status = serde_json::from_slice::<Status>(&reply.body).map_err(|error| {
             let what = format!("the status of node {number} cannot be read: {error}");
@@ -235,7 +238,7 @@ impl Cluster {
         deadline: Instant,
         path: &str,
     ) -> Result<(), Failure> {
-        let client = admin(&self.plans[number..=number], Duration::from_secs(2))?;
+        let client = self.admin(&self.plans[number..=number], Duration::from_secs(2))?;
         let mut last = String::from("it never answered");
         while Instant::now() < deadline {
             if let Some(status) = self.nodes[number].ended() {
@@ -260,7 +263,7 @@ impl Cluster {
     }
 
     async fn form(&self, deadline: Instant) -> Result<(), Failure> {
-        let client = admin(&self.plans[..1], Duration::from_secs(15))?;
+        let client = self.admin(&self.plans[..1], Duration::from_secs(15))?;
         let body = serde_json::to_vec(&self.shape.init(&self.plans)).map_err(|error| {
             Failure::error(format!("the init request has no JSON form: {error}"), "report this")
         })?;
@@ -303,7 +306,7 @@ impl Cluster {
                     self.links.connect(usize::from(plan.number), usize::from(other.number))
                 };
                 let expected = running.iter().filter(linked).count();
-                let client = admin(std::slice::from_ref(*plan), Duration::from_secs(2))?;
+                let client = self.admin(std::slice::from_ref(*plan), Duration::from_secs(2))?;
                 let reply = client.ask(&Ask::get(routes::STATUS)).await.ok();
                 let status = reply.and_then(|r| serde_json::from_slice::<Status>(&r.body).ok());
                 let up = |s: &Status| s.nodes.iter().filter(|node| node.liveness.is_up()).count();
@@ -355,10 +358,32 @@ impl Cluster {
             .filter(|node| node.life() == Life::Running && usize::from(node.plan.number) != number);
         let plans: Vec<NodePlan> = others.map(|node| node.plan.clone()).collect();
         let servers = servers::parse("--admin", &joined(&plans, NodePlan::admin_url), 0)?;
-        let tls = self.plans[0].credentials().tls()?;
         let tries = servers.len() as u32;
         let bounds = Bounds { total, attempt: total / 3, tries };
-        Client::new("--admin", servers, bounds).with_tls(tls)
+        self.authorized(Client::new("--admin", servers, bounds))
+    }
+
+    fn admin(&self, plans: &[NodePlan], total: Duration) -> Result<Client, Failure> {
+        let servers = servers::parse("--admin", &joined(plans, NodePlan::admin_url), 0)?;
+        self.authorized(Client::new("--admin", servers, Bounds { total, attempt: total, tries: 1 }))
+    }
+
+    /// The CA of the nodes and their admin token.
+    pub fn credentials(&self) -> Credentials {
+        Credentials {
+            token_file: self.token.path().map(Path::to_owned),
+            ..self.plans[0].credentials()
+        }
+    }
+
+    /// The admin token, where the nodes need one. A token in the environment is for another cluster.
+    pub fn token(&self) -> Result<Option<String>, Failure> {
+        self.token.path().map_or(Ok(None), |_| self.credentials().token())
+    }
+
+    /// The client with [`Self::credentials`].
+    pub fn authorized(&self, client: Client) -> Result<Client, Failure> {
+        Ok(client.with_tls(self.credentials().tls()?)?.with_bearer(self.token()?))
     }
 
     /// The nodes as a table.
@@ -396,12 +421,6 @@ impl Cluster {
         }
         text
     }
-}
-
-fn admin(plans: &[NodePlan], total: Duration) -> Result<Client, Failure> {
-    let servers = servers::parse("--admin", &joined(plans, NodePlan::admin_url), 0)?;
-    let tls = plans.first().map(NodePlan::credentials).unwrap_or_default().tls()?;
-    Client::new("--admin", servers, Bounds { total, attempt: total, tries: 1 }).with_tls(tls)
 }
 
 /// Refuses a folder that holds something and was not made for this node.

@@ -4,6 +4,7 @@
 //! that killing or pausing one shows what a failure does. Nothing here is a second way to run a
 //! node: what `kvasir dev` does, `kvasir serve` and the admin API can do by hand.
 
+mod admin_token;
 mod child;
 mod cluster;
 mod console;
@@ -46,6 +47,7 @@ const RESTART: Duration = Duration::from_secs(30);
   kvasir dev --nodes 6 --datacenters 2       three copies in each of dc1 and dc2
   kvasir dev --keep ./cluster        start it again later with the same command
   kvasir dev --tls                   all connections encrypted, by a CA of its own
+  kvasir dev --set access.file=access.yaml   with your users and their rights
   kvasir dev --exec 'kvasir import words.tsv && kvasir status'
 
 Node i listens on base+i for clients, base+100+i for other nodes, base+200+i for the admin API and base+300+i
@@ -218,6 +220,12 @@ fn greet(folder: &Folder, cluster: &Cluster) {
         tell(&format!("  redis-cli --tls{trust} -p {port} ping"));
     }
     tell(&format!("{}\n", exports(&plans)));
+    if let Some(path) = cluster.credentials().token_file {
+        tell(&format!(
+            "access control is on; for every right use --token-file {}\n",
+            path.display()
+        ));
+    }
     tell("type `help` for what can be done to the nodes, `quit` to stop them");
 }
 
@@ -416,7 +424,7 @@ fn tell(text: &str) {
 
 fn status_arguments(cluster: &Cluster) -> StatusArguments {
     let (server, output) = (servers::DEFAULT_SERVERS.to_owned(), Format::Table);
-    let credentials = cluster.plans().first().map(NodePlan::credentials).unwrap_or_default();
+    let credentials = cluster.credentials();
     let target = Target { server, output, credentials };
     let (admin, timeout) = (Some(cluster.admin_urls()), Duration::from_secs(5));
     StatusArguments { admin: AdminTarget { admin, target, timeout } }

@@ -29,7 +29,7 @@ pub struct Changes(pub Rc<Control>);
 /// What a node answers that belongs to no cluster.
 pub fn not_formed() -> Box<Problem> {
     let problem = Problem::new(code::NOT_FORMED, "this node belongs to no cluster yet");
-    Box::new(problem.hint("POST /v1/cluster/init on one of the nodes"))
+    Box::new(problem.hint("form one with `kvasir init`"))
 }
 
 impl Changes {

@@ -84,7 +84,7 @@ async fn show(
     tell(&format!("   $ redis-cli{} -p {port} -n {DATABASE} {command}", ca.unwrap_or_default()));
     let until = Instant::now() + PATIENCE;
     loop {
-        let answer = timeout(PATIENCE, say(&wire, port, command)).await;
+        let answer = timeout(PATIENCE, say(&wire, port, cluster.token()?, command)).await;
         let answer = answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         let answer = answer.unwrap_or_else(|error| error.to_string());
         if is_good(&answer) {
@@ -100,8 +100,14 @@ async fn show(
 }
 
 /// What a node answers to a command: a number, a text of one line, or an error. That needs no client library.
-async fn say(wire: &Wire, port: u16, command: &str) -> io::Result<String> {
+async fn say(wire: &Wire, port: u16, token: Option<String>, command: &str) -> io::Result<String> {
     let mut stream = BufReader::new(wire.dial(&format!("127.0.0.1:{port}")).await?);
+    if let Some(token) = token {
+        stream.write_all(format!("AUTH {token}\r\n").as_bytes()).await?;
+        stream.flush().await?;
+        // If it is refused, so is the command.
+        stream.read_line(&mut String::new()).await?;
+    }
     stream.write_all(format!("SELECT {DATABASE}\r\n{command}\r\n").as_bytes()).await?;
     stream.flush().await?;
     let mut lines = stream.lines();

@@ -84,9 +84,11 @@ async fn ask(
         _ => format!("   $ curl '{url}{target}'"),
     });
     let bounds = Bounds { total: PATIENCE, attempt: PATIENCE, tries: 1 };
-    let tls = cluster.nodes[number].plan.credentials().tls()?;
-    let client =
-        Client::new("--server", servers::parse("--server", &url, 0)?, bounds).with_tls(tls)?;
+    let client = cluster.authorized(Client::new(
+        "--server",
+        servers::parse("--server", &url, 0)?,
+        bounds,
+    ))?;
     let headers = token.map(|token| (CONTEXT, token.to_owned())).into_iter().collect();
     let body = Bytes::from_static(body.as_bytes());
     let reply = client.ask(&Ask { method, target, headers, body, repeat: Repeat::Always }).await?;

@@ -157,7 +157,7 @@ impl Backend {
     /// What a node that belongs to no cluster waits for.
     fn outside(&self) -> String {
         match self.control.gossip.borrow().newest_document() {
-            None => "no cluster yet. try: POST /v1/cluster/init on one node".to_string(),
+            None => "no cluster yet. try: kvasir init".to_string(),
             Some((heard, _)) => format!(
                 "not a member: the document of epoch {} does not name node {}. try: post a `join` \
                  of it",

@@ -1,0 +1,214 @@
+//! `kvasir init`: forms a cluster from the nodes that have found each other by gossip.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clap::Args;
+use hyper::Method;
+use kvasir_core::admin_api::{
+    ClusterStatus, InitRequest, NodeStatus, Status, Verdict, problem::code, routes,
+};
+use kvasir_core::ring::check::MAX_REPLICATION;
+use tokio::time::{Instant, sleep};
+
+use super::{ask, draw};
+use crate::client::{Ask, Client};
+use crate::failure::{Exit, Failure};
+use crate::output::{self, Format};
+use crate::{AdminTarget, duration};
+
+/// Name of a cluster that is given none.
+pub const DEFAULT_NAME: &str = "kvasir";
+const DEFAULT_REPLICAS: u32 = 3;
+/// Without `--nodes`, the number of nodes must stand still this long: gossip may not have told of all.
+const SETTLE: Duration = Duration::from_secs(2);
+const POLL: Duration = Duration::from_millis(200);
+
+/// Arguments of `kvasir init`.
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "Examples:
+  kvasir init
+  kvasir init --name prod --nodes 5 --admin node1.example.org
+  kvasir init --replicas dc1=3 --replicas dc2=2
+
+Start the nodes first, each with some of the others in node.seeds. All that are up become members. The name and the number
+of replicas cannot be changed later. Running it again changes nothing. With an access file it needs `cluster: operate`.")]
+pub struct Init {
+    /// Name of the cluster [default: kvasir]
+    #[arg(long)]
+    pub name: Option<String>,
+    /// Replicas of every key in each data center, or in the named one; may be repeated [default: 3]
+    #[arg(long, value_name = "[DC=]N", value_delimiter = ',', value_parser = replicas)]
+    pub replicas: Vec<(Option<String>, u32)>,
+    /// Wait until this many nodes are up
+    #[arg(long, value_name = "N")]
+    pub nodes: Option<usize>,
+    /// Refuse clients and backups until `kvasir backup restore` has finished
+    #[arg(long)]
+    pub await_restore: bool,
+    /// How long to wait for the nodes
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
+    pub wait: Duration,
+    /// Servers and form of the result
+    #[command(flatten)]
+    pub admin: AdminTarget,
+}
+
+fn replicas(text: &str) -> Result<(Option<String>, u32), String> {
+    let (datacenter, count) =
+        text.rsplit_once('=').map_or((None, text), |(name, count)| (Some(name.to_owned()), count));
+    let count = count.parse().ok().filter(|count| (1..=MAX_REPLICATION).contains(count));
+    Ok((datacenter, count.ok_or(format!("expected 1 to {MAX_REPLICATION}, as in 3 or dc1=3"))?))
+}
+
+/// Forms the cluster and waits until all its nodes serve.
+pub async fn init(arguments: &Init) -> Result<Exit, Failure> {
+    let (client, begun) = (arguments.admin.client()?, Instant::now());
+    let mut forming = Forming { arguments, client, nodes: (0, begun), posted: false };
+    let mut told = String::new();
+    let status = loop {
+        match forming.step().await {
+            Err(failure)
+                if failure.exit == Exit::Unavailable && begun.elapsed() < arguments.wait =>
+            {
+                if begun.elapsed() > 2 * SETTLE && told != failure.message {
+                    eprintln!("waiting: {}", crate::harmless::escaped(&failure.message));
+                    told = failure.message;
+                }
+                sleep(POLL).await;
+            }
+            outcome => break outcome?,
+        }
+    };
+    let done = if forming.posted {
+        "the cluster is formed"
+    } else {
+        "the cluster was formed before; nothing changed"
+    };
+    match arguments.admin.target.output {
+        Format::Json => output::say_json(&status)?,
+        Format::Table => output::say(&format!("{done}\n{}", draw::status(&status, false)))?,
+    }
+    Ok(Exit::Ok)
+}
+
+struct Forming<'a> {
+    arguments: &'a Init,
+    client: Client,
+    /// How many nodes are up, and since when.
+    nodes: (usize, Instant),
+    /// Whether this command has asked for the cluster.
+    posted: bool,
+}
+
+impl Forming<'_> {
+    /// The status of the formed cluster. [`Exit::Unavailable`] says what to wait for.
+    async fn step(&mut self) -> Result<Status, Failure> {
+        let status: Status = ask(&self.client, routes::STATUS).await?;
+        let starting = || {
+            Failure::new(
+                Exit::Unavailable,
+                "the cluster is formed, but not all nodes serve yet",
+                "kvasir status",
+            )
+        };
+        if let Some(cluster) = &status.cluster {
+            self.arguments.check_formed(cluster)?;
+            let serves = cluster.settled && status.safety.verdict == Verdict::Safe;
+            return if serves || !self.posted { Ok(status) } else { Err(starting()) };
+        }
+        let up: Vec<_> = status.nodes.iter().filter(|node| node.liveness.is_up()).collect();
+        if up.len() != self.nodes.0 {
+            self.nodes = (up.len(), Instant::now());
+        }
+        let request = self.arguments.request(&up)?;
+        if self.arguments.nodes.is_none() && self.nodes.1.elapsed() < SETTLE {
+            return Err(Failure::new(
+                Exit::Unavailable,
+                "more nodes may appear",
+                "say how many there are with --nodes",
+            ));
+        }
+        let body = serde_json::to_vec(&request).expect("plain data always has a JSON form").into();
+        let headers = vec![("content-type", "application/json".to_owned())];
+        self.posted = true;
+        let reply = self
+            .client
+            .ask(&Ask { method: Method::POST, headers, body, ..Ask::get(routes::INIT) })
+            .await?;
+        Err(if reply.status == 200 || reply.is_problem(code::ALREADY_FORMED) {
+            starting()
+        } else {
+            reply.failure()
+        })
+    }
+}
+
+impl Init {
+    /// Replicas for these data centers and for those that `--replicas` names.
+    fn replication<'a>(
+        &self,
+        datacenters: impl Iterator<Item = &'a String>,
+    ) -> BTreeMap<String, u32> {
+        let usual = self
+            .replicas
+            .iter()
+            .rfind(|(name, _)| name.is_none())
+            .map_or(DEFAULT_REPLICAS, |(_, count)| *count);
+        let named = self.replicas.iter().filter_map(|(name, count)| Some((name.clone()?, *count)));
+        datacenters.map(|name| (name.clone(), usual)).chain(named).collect()
+    }
+
+    fn request(&self, up: &[&NodeStatus]) -> Result<InitRequest, Failure> {
+        const SEEDS: &str = "start more nodes, each with the peer address of another in node.seeds";
+        if let Some(wanted) = self.nodes.filter(|wanted| up.len() < *wanted) {
+            return Err(Failure::new(
+                Exit::Unavailable,
+                format!("{} of {wanted} nodes are up", up.len()),
+                SEEDS,
+            ));
+        }
+        let replication = self.replication(up.iter().map(|node| &node.datacenter));
+        for (datacenter, replicas) in &replication {
+            let nodes = up.iter().filter(|node| node.datacenter == *datacenter).count();
+            if nodes < *replicas as usize {
+                let message = format!(
+                    "{replicas} replicas need {replicas} nodes, and data center {datacenter} has {nodes}"
+                );
+                return Err(Failure::new(
+                    Exit::Unavailable,
+                    message,
+                    format!("{SEEDS}; or keep fewer with --replicas N"),
+                ));
+            }
+        }
+        Ok(InitRequest {
+            cluster_name: self.name.as_deref().unwrap_or(DEFAULT_NAME).to_owned(),
+            replication,
+            partition_bits: None,
+            nodes: up.iter().map(|node| node.id.to_string()).collect(),
+            defaults: None,
+            await_restore: self.await_restore,
+        })
+    }
+
+    /// Refuses to report success for a cluster that is not the one asked for.
+    fn check_formed(&self, cluster: &ClusterStatus) -> Result<(), Failure> {
+        let differs = if self.name.as_ref().is_some_and(|name| *name != cluster.cluster_name) {
+            format!("is named {}", cluster.cluster_name)
+        } else if !self.replicas.is_empty()
+            && self.replication(cluster.replication.keys()) != cluster.replication
+        {
+            format!("keeps the replicas {:?}", cluster.replication)
+        } else if self.nodes.is_some_and(|nodes| nodes > cluster.members as usize) {
+            format!("has {} members", cluster.members)
+        } else if self.await_restore && cluster.restores.is_empty() {
+            "awaits no restore".to_owned()
+        } else {
+            return Ok(());
+        };
+        let next =
+            "`kvasir ring apply join` adds nodes; a new cluster needs empty data directories";
+        Err(Failure::error(format!("the cluster is formed already, and {differs}"), next))
+    }
+}

@@ -1,0 +1,55 @@
+//! The admin token with which `kvasir dev` manages nodes that do not trust everybody on this machine.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use tempfile::NamedTempFile;
+
+use crate::failure::Failure;
+
+/// Where the token is.
+pub enum AdminToken {
+    NotNeeded,
+    /// The user's own `admin.token_file`.
+    Given(PathBuf),
+    /// Made for this run, and removed with it.
+    Generated(NamedTempFile),
+}
+
+impl AdminToken {
+    /// The token that nodes with these settings need. A generated one is added to the settings.
+    pub fn for_settings(settings: &mut Vec<String>) -> Result<Self, Failure> {
+        let relevant = |setting: &&String| {
+            ["access.", "admin.token_file"].iter().any(|name| setting.trim().starts_with(name))
+        };
+        let relevant: Vec<_> = settings.iter().filter(relevant).cloned().collect();
+        let config = kvasir_config::load(None, &relevant, std::iter::empty());
+        let config = config.map_err(|error| {
+            Failure::usage(error.to_string(), "`kvasir config example` shows every setting")
+        })?;
+        if config.access.file.is_none() && config.access.trust_loopback {
+            return Ok(Self::NotNeeded);
+        }
+        if let Some(path) = config.admin.token_file {
+            return Ok(Self::Given(path));
+        }
+        let file = NamedTempFile::with_prefix("kvasir-dev-token-")
+            .and_then(|mut file| write!(file, "{:032x}", rand::random::<u128>()).map(|()| file));
+        let file = file.map_err(|error| {
+            Failure::error(
+                format!("the admin token cannot be written: {error}"),
+                "set TMPDIR to a folder that can be written",
+            )
+        })?;
+        settings.push(format!("admin.token_file={}", file.path().display()));
+        Ok(Self::Generated(file))
+    }
+
+    pub fn path(&self) -> Option<&Path> {
+        match self {
+            Self::NotNeeded => None,
+            Self::Given(path) => Some(path),
+            Self::Generated(file) => Some(file.path()),
+        }
+    }
+}

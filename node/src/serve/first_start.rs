@@ -1,0 +1,37 @@
+//! A node that belongs to no cluster: it forms one alone where asked to, and otherwise logs the next step.
+
+use std::rc::Rc;
+
+use kvasir_cli::cluster::init::DEFAULT_NAME;
+use kvasir_core::admin_api::InitRequest;
+
+use super::node::StartError;
+use crate::cluster::{Changes, Control};
+
+pub(super) async fn run(control: &Rc<Control>, single_node: bool) -> Result<(), StartError> {
+    if control.acceptor.lock().await.newest().is_some() {
+        return Ok(());
+    }
+    let node = control.identity.node;
+    if !single_node {
+        tracing::info!(
+            "this node belongs to no cluster yet. Next: start the other nodes and run `kvasir init` (for this node alone: \
+             `kvasir init --replicas 1`), or add it to a cluster with `kvasir ring apply join {node}`"
+        );
+        return Ok(());
+    }
+    let request = InitRequest {
+        cluster_name: DEFAULT_NAME.to_owned(),
+        replication: [(control.datacenter.clone(), 1)].into(),
+        partition_bits: None,
+        nodes: vec![node.to_string()],
+        defaults: None,
+        await_restore: false,
+    };
+    Changes(control.clone())
+        .form(request)
+        .await
+        .map_err(|problem| StartError::SingleNode(problem.detail))?;
+    tracing::info!("formed a single-node cluster: every key has one replica");
+    Ok(())
+}

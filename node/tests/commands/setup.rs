@@ -1,0 +1,123 @@
+//! First starts as a new user types them, each in an empty directory.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use crate::readme::{readme, shell, text_of};
+use crate::{KVASIR, free_base};
+
+/// Shell functions for the scripts. `fails TEXT COMMAND...` expects a failure that mentions the text.
+const PRELUDE: &str = r#"
+set -eEuo pipefail
+stop() { kill $(jobs -p) 2>/dev/null || true; wait; }
+trap stop EXIT
+trap 'echo "failed: $BASH_COMMAND" >&2' ERR
+soon() { for _ in $(seq 300); do "$@" >/dev/null 2>&1 && return; sleep 0.1; done; "$@"; }
+fails() { if "${@:2}" >said 2>&1 || ! grep -qF -- "$1" said; then echo "expected $*" >&2; cat said >&2; exit 1; fi; }
+free_ports() {
+  export KVASIR_HTTP__LISTEN=127.0.0.1:$BASE KVASIR_PEER__LISTEN=127.0.0.1:$((BASE+100))
+  export KVASIR_ADMIN__LISTEN=127.0.0.1:$((BASE+200))
+  export KVASIR_URL=$KVASIR_HTTP__LISTEN KVASIR_ADMIN_URL=$KVASIR_ADMIN__LISTEN
+}
+ready() { soon curl -sf $KVASIR_ADMIN_URL/readyz; }
+"#;
+
+/// Runs a script that must succeed, and returns its output. `BASE` is a free port.
+pub fn run(script: &str) -> String {
+    let folder = tempfile::tempdir().unwrap();
+    let path = format!(
+        "{}:{}",
+        Path::new(KVASIR).parent().unwrap().display(),
+        std::env::var("PATH").unwrap()
+    );
+    let mut bash = Command::new("bash");
+    bash.args(["-c", &format!("{PRELUDE}{script}")])
+        .current_dir(folder.path())
+        .stdin(Stdio::null());
+    bash.env_clear().env("PATH", path).env("BASE", free_base().to_string());
+    text_of(&bash.output().unwrap())
+}
+
+/// The commands under a heading of the guide.
+fn guide(heading: &str) -> String {
+    let page = readme("node/GUIDE.md");
+    shell(page.split("\n## ").find(|section| section.starts_with(heading)).unwrap())
+        .concat()
+        .trim_end()
+        .to_owned()
+}
+
+#[test]
+fn three_nodes_with_tls_and_access_control_start_as_the_guide_says() {
+    let said = run(&(guide("Three nodes")
+        + "
+        kvasir init --name prod --admin localhost:7302
+        fails 'is named prod' kvasir init --name other --admin localhost:7302
+        fails 'cannot be created' kvasir token new ops --out ops.token
+        fails tls_required kvasir get fruit pear --server http://localhost:7102
+        KVASIR_TOKEN_FILE= fails --token-file kvasir put fruit pear x --server localhost:7102"));
+    for expected in ["SAFE", "imported 2 pairs", "\ngreen", "nothing changed"] {
+        assert!(said.contains(expected), "{expected}: {said}");
+    }
+}
+
+#[test]
+fn the_default_and_the_example_configuration_start_and_log_the_next_step() {
+    for start in ["kvasir serve".to_owned(), guide("Configure")] {
+        let said = run(&format!(
+            "free_ports
+            {start} >log 2>&1 &
+            soon grep 'kvasir init' log
+            fails --replicas kvasir init --wait 1ms
+            kvasir init --replicas 1
+            kvasir put b k milk
+            kvasir get b k"
+        ));
+        assert!(said.trim_end().ends_with("milk"), "{said}");
+    }
+}
+
+#[test]
+fn a_single_node_is_ready_by_itself_and_leaves_other_files_alone() {
+    let start = guide("One node");
+    let said = run(&format!(
+        "free_ports
+        fails node.seeds {start} --set node.seeds=127.0.0.1:1
+        mkdir -p kvasir-data/store/log kvasir-data/store/tables
+        echo mine >kvasir-data/copies
+        fails copies {start}
+        mv kvasir-data/copies kvasir-data/notes
+        others=$(echo kvasir-data/store/{{log/notes.new,log/2026.log,tables/cafe.table}})
+        echo mine | tee $others >/dev/null
+        {start} >log 2>&1 &
+        ready; kvasir put b k milk >/dev/null; stop
+        {start} --set http.listen=0.0.0.0:$BASE --set node.machine=another-container >log 2>&1 &
+        ready; cat kvasir-data/notes $others; kvasir get b k"
+    ));
+    assert_eq!(said.trim_end(), "mine\n".repeat(4) + "milk");
+}
+
+#[test]
+fn dev_manages_a_cluster_that_allows_nobody_anything() {
+    let said = run("echo 'users: {anonymous: {cluster: none}}' >access.yaml
+        dev=\"kvasir dev --base-port $BASE --set access.file=access.yaml\"
+        fails token_required $dev --nodes 1 --exec 'kvasir put b k v'
+        printf 'add\nlesson counters\nstatus\nquit\n' | $dev 2>&1
+        mkdir -p kept/node-1; echo mine >kept/node-1/config.yaml
+        fails 'did not write' $dev --keep kept
+        ls kept; cat kept/node-1/config.yaml");
+    assert!(
+        said.contains("MACHINE") && !said.contains("error:") && said.ends_with("\nnode-1\nmine\n"),
+        "{said}"
+    );
+}
+
+#[test]
+fn config_check_reads_the_certificates() {
+    let said = run("kvasir config check -q --set tls.dir=tls 2>&1
+        kvasir cert ca --out ca; kvasir cert node --ca-dir ca --out tls --name localhost
+        kvasir config check -q --set tls.dir=tls
+        cp ca/ca.key tls/tls.key
+        fails 'another certificate' kvasir config check -q --set tls.dir=tls");
+    assert!(said.starts_with("warning: tls.dir: tls is not on this machine"), "{said}");
+}
