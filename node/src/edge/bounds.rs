@@ -168,12 +168,12 @@ pub fn all(config: &Config, workers: u64, members: u64) -> Bounds {
 /// [`TooFewFiles`].
 pub fn fit(config: Config, workers: u64) -> Result<Config, TooFewFiles> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let raised = Rlimit { current: maximum, maximum };
-    let limit = match setrlimit(Resource::Nofile, raised) {
-        Ok(()) => maximum,
-        // Some systems name a maximum that they do not grant.
-        Err(_) => current,
+    // macOS starts at 256, names no maximum, and may grant no more than its OPEN_MAX.
+    let open_max = current.map(|current| current.max(10_240));
+    let granted = |limit: &Option<u64>| {
+        setrlimit(Resource::Nofile, Rlimit { current: *limit, maximum }).is_ok()
     };
+    let limit = [maximum, open_max].into_iter().find(granted).unwrap_or(current);
     fitted(config, workers, limit.unwrap_or(u64::MAX))
 }
 

@@ -11,6 +11,7 @@ mod tls;
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+#[cfg(target_os = "linux")]
 use prometheus::process_collector::ProcessCollector;
 use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
 use prometheus::{Registry, TextEncoder};
@@ -31,6 +32,7 @@ use kvasir_storage::StoreStats;
 pub fn page(figures: &Figures) -> Result<String, prometheus::Error> {
     let mut families = gather(figures);
     let process = Registry::new();
+    #[cfg(target_os = "linux")]
     process.register(Box::new(ProcessCollector::for_self()))?;
     families.extend(process.gather());
     TextEncoder::new().encode_to_string(&families)

@@ -1,13 +1,17 @@
-//! The operating system's files. Linux: `fdatasync` for appended data, `fsync` for directories,
-//! `flock` for the data directory and to tell that a file has readers, `preadv2(RWF_NOWAIT)` for reads that must not wait.
+//! The operating system's files, with `flock` for the data directory and to tell that a file has readers.
+//!
+//! Every sync goes through [`File::sync_data`] or [`File::sync_all`]. On Linux they are `fdatasync` and `fsync`. On macOS both
+//! are `F_FULLFSYNC`, which is needed there: a plain `fsync` leaves the data in the drive's cache.
 
 mod append;
+#[cfg_attr(all(target_os = "linux", not(feature = "portable")), path = "real/linux.rs")]
+#[cfg_attr(any(not(target_os = "linux"), feature = "portable"), path = "real/portable.rs")]
+mod os;
 
 use super::{AppendFile, DirLock, Disk, RandomRead, Space, Unlinked, before_last_piece};
 use append::Appender;
-use rustix::io::ReadWriteFlags;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
-use std::io::{self, IoSliceMut};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -147,26 +151,7 @@ impl RandomRead for RealReader {
     }
 
     fn try_read_cached(&self, offset: u64, buf: &mut [u8]) -> io::Result<bool> {
-        let mut done = 0;
-        while done < buf.len() {
-            let mut part = [IoSliceMut::new(&mut buf[done..])];
-            let at = offset + done as u64;
-            match rustix::io::preadv2(&self.file, &mut part, at, ReadWriteFlags::NOWAIT) {
-                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(read) => done += read,
-                Err(rustix::io::Errno::INTR) => {}
-                // Not in memory, or a file system that cannot tell: let the reader pool do it.
-                Err(
-                    rustix::io::Errno::AGAIN
-                    | rustix::io::Errno::OPNOTSUPP
-                    | rustix::io::Errno::NOSYS,
-                ) => {
-                    return Ok(false);
-                }
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Ok(true)
+        os::read_cached(&self.file, offset, buf)
     }
 
     fn len(&self) -> u64 {
@@ -177,7 +162,7 @@ impl RandomRead for RealReader {
 /// Whether the file system of temporary files takes direct writes.
 #[cfg(test)]
 pub(crate) fn takes_direct_writes() -> bool {
-    rustix::fs::fcntl_setfl(tempfile::tempfile().unwrap(), rustix::fs::OFlags::DIRECT).is_ok()
+    os::set_direct(&tempfile::tempfile().unwrap(), true).is_ok()
 }
 
 #[cfg(test)]

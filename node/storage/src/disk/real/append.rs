@@ -5,8 +5,8 @@
 //! zeros and written again by the next append. A direct write is not durable by itself; the sync is as needed as ever.
 //! Where the file system refuses direct writes, the cache is used.
 
+use super::os;
 use crate::disk::AppendFile;
-use rustix::fs::{FallocateFlags, OFlags};
 use rustix::io::Errno;
 use std::fs::File;
 use std::io;
@@ -70,8 +70,7 @@ impl Appender {
 
     fn set_direct(&mut self, direct: bool) -> io::Result<()> {
         if self.is_direct != direct {
-            let flags = if direct { OFlags::DIRECT } else { OFlags::empty() };
-            rustix::fs::fcntl_setfl(&self.file, flags)?;
+            os::set_direct(&self.file, direct)?;
             self.is_direct = direct;
         }
         Ok(())
@@ -176,10 +175,7 @@ impl AppendFile for Appender {
     }
 
     fn reserve(&mut self, bytes: u64) -> io::Result<()> {
-        match rustix::fs::fallocate(&self.file, FallocateFlags::KEEP_SIZE, 0, bytes) {
-            Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        os::reserve(&self.file, bytes)
     }
 }
 
@@ -197,7 +193,12 @@ mod tests {
     }
 
     fn has_flag(appender: &Appender) -> bool {
-        rustix::fs::fcntl_getfl(&appender.file).unwrap().contains(OFlags::DIRECT)
+        #[cfg(target_os = "linux")]
+        assert_eq!(
+            rustix::fs::fcntl_getfl(&appender.file).unwrap().contains(rustix::fs::OFlags::DIRECT),
+            appender.is_direct
+        );
+        appender.is_direct
     }
 
     #[derive(Debug, Clone)]
