@@ -232,7 +232,7 @@ pub struct KVClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessSpec>,
 
-    /// The backup that a new cluster begins with. It is restored once, as soon as the nodes serve.
+    /// The backup that a new cluster begins with. It is restored once; until then clients get a retryable error. Removing the field abandons the restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_from: Option<RestoreFrom>,
 

@@ -4,8 +4,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
-use super::Place;
 use super::backup::RunPhase;
+use super::{KVCluster, Place};
 
 /// The backup that a new cluster begins with.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -13,7 +13,7 @@ use super::backup::RunPhase;
 pub struct RestoreFrom {
     /// Where backups are kept.
     pub place: Place,
-    /// Name of the backup; when absent, the newest complete one.
+    /// Name of the backup; when absent, the newest one of all buckets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 255), pattern("^[a-zA-Z0-9]"))]
     pub backup: Option<String>,
@@ -21,6 +21,15 @@ pub struct RestoreFrom {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub service_account_name: Option<String>,
+}
+
+impl KVCluster {
+    /// Whether `spec.restoreFrom` has not succeeded yet. Until then no backup starts.
+    pub fn awaits_restore(&self) -> bool {
+        let restore = self.status.as_ref().and_then(|status| status.restore.as_ref());
+        self.spec.restore_from.is_some()
+            && restore.is_none_or(|restore| restore.phase != RunPhase::Succeeded)
+    }
 }
 
 /// What became of `spec.restoreFrom`. Once it succeeded, nothing is ever restored again.

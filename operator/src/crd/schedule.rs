@@ -50,7 +50,7 @@ pub struct KVBackupScheduleSpec {
     /// Begin no backup while this is true. One that runs comes to its end.
     #[serde(default)]
     pub suspend: bool,
-    /// How many backups of the place are kept: after each success the oldest ones beyond that go. When absent, all.
+    /// How many backups of this cluster with the same `buckets` are kept; older ones are removed after each success. When absent, all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 100_000))]
     pub keep: Option<i32>,

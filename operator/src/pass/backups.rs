@@ -15,7 +15,7 @@ use crate::events;
 use crate::observe::{answered, jobs, object};
 use crate::plan::backup::{job_name, once, schedule};
 
-/// How soon a backup that is not over is looked at again.
+/// How soon a backup that is not over, or a schedule that waits for its cluster, is looked at again.
 const BUSY: Duration = Duration::from_secs(5);
 /// How soon a schedule is: a success may be overdue, or the cluster have another image.
 const AT_REST: Duration = Duration::from_secs(60);
@@ -100,7 +100,8 @@ impl Operator {
             self.metrics.took("apply_cron_job", made.as_ref().err().map(ApplyError::reason));
             made.map_err(PassError::Write)?;
         }
-        Ok(Some(AT_REST))
+        let waits = seen.cluster.as_ref().is_none_or(KVCluster::awaits_restore);
+        Ok(Some(if waits { BUSY } else { AT_REST }))
     }
 
     /// The object, unless it is gone or about to go: what belongs to it goes along.

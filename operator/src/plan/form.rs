@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kvasir_core::admin_api::{BucketDefaults, InitRequest};
 use kvasir_core::quorum::LevelError;
+use kvasir_core::ring::restore;
 
 use super::racks::{RackPlan, total};
 use super::refusal::Refusal;
@@ -35,7 +36,11 @@ pub fn form(seen: &Snapshot, view: &View, racks: &[RackPlan]) -> Result<Step, Re
     if let Some(unheard) = ids.iter().find(|id| !heard.contains(*id)) {
         return Err(Refusal::NotFormable(format!("{} to hear of node {unheard}", first.name)));
     }
-    let request = request(&seen.cluster.spec, ids.into_iter().collect())
+    // Locked from its first epoch: clients that are retrying already never see it empty.
+    let can_lock =
+        view.blank.values().all(|answer| restore::is_supported_by(&answer.status.server_version));
+    let await_restore = can_lock && seen.cluster.awaits_restore();
+    let request = request(&seen.cluster.spec, ids.into_iter().collect(), await_restore)
         .map_err(|error| Refusal::Unusable(error.to_string()))?;
     Ok(Step::Form { pod: target(first), request: Box::new(request) })
 }
@@ -103,7 +108,11 @@ fn enough_workers(seen: &Snapshot, racks: &[RackPlan]) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn request(spec: &KVClusterSpec, nodes: Vec<String>) -> Result<InitRequest, LevelError> {
+fn request(
+    spec: &KVClusterSpec,
+    nodes: Vec<String>,
+    await_restore: bool,
+) -> Result<InitRequest, LevelError> {
     let replication = &spec.replication;
     let partitions = spec.ring.initial_partitions;
     let bits = partitions.and_then(|count| u32::try_from(count).ok()).map(u32::ilog2);
@@ -112,7 +121,7 @@ fn request(spec: &KVClusterSpec, nodes: Vec<String>) -> Result<InitRequest, Leve
         replication: factors(spec),
         partition_bits: bits.and_then(|bits| u8::try_from(bits).ok()),
         nodes,
-        await_restore: false,
+        await_restore,
         defaults: Some(BucketDefaults {
             r: Some(replication.read_level()?),
             w: Some(replication.write_level()?),

@@ -80,7 +80,7 @@ pub fn plan(seen: &Snapshot) -> Plan {
         let turn = journal::turn(seen, &view, &held);
         act(seen, &view, &held, turn, &mut refusals)
     };
-    steps.extend(restore::step(seen, restored.as_ref(), sleeps).filter(|_| !stopped));
+    steps.extend(restore::step(seen, &view, restored.as_ref(), sleeps).filter(|_| !stopped));
     refusals.extend(unplaced::waiting(seen).filter(|_| !sleeps));
     refusals.extend(volumes::growing(seen));
     let changing = steps.iter().any(|step| !step.asks_for_repair());

@@ -208,8 +208,8 @@ pub enum Refusal {
     },
     /// The backup that the cluster was to begin with is not restored.
     #[error(
-        "the restore failed: {why}. Mend that and delete Job {job} to go on with it, or correct spec.restoreFrom, or \
-         take it away to use the cluster as it is"
+        "the restore failed: {why}. Fix the cause and delete Job {job} to resume, correct spec.restoreFrom, or \
+         remove it to open the cluster as it is"
     )]
     RestoreFailed {
         why: String,

@@ -3,8 +3,12 @@
 //! `status.restore` is written before the Job is made. A Job that is gone before it succeeded is made again, and goes on
 //! where the one before it ended; after a success none ever is. So whoever deletes the Job of a restore that failed, or
 //! changes `spec.restoreFrom`, has it tried again.
+//!
+//! The cluster is formed with its buckets locked, and the restore unlocks them. Where `spec.restoreFrom` is removed before
+//! that, another Job does.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kvasir_core::ring::RestoreLock;
 
 use super::refusal::Refusal;
 use super::step::Step;
@@ -19,8 +23,14 @@ pub fn record(seen: &Snapshot, view: &View) -> Option<RestoreStatus> {
     if old.as_ref().is_some_and(|old| old.phase == RunPhase::Succeeded) {
         return old;
     }
-    if let Some(job) = seen.restore.as_ref().filter(|job| is_for(seen, job)) {
-        return Some(of_job(job));
+    if let Some(job) = seen.restore.as_ref().filter(|job| is_for(seen, view, job)) {
+        let record = of_job(job);
+        if job.inputs == jobs::ABANDON {
+            return Some(if record.phase == RunPhase::Failed { record } else { abandoning() });
+        }
+        let picked = lock(view)
+            .and_then(|lock| Some(lock.source.as_ref()?.backup.chars().take(255).collect()));
+        return Some(RestoreStatus { backup: picked.or(record.backup), ..record });
     }
     let pending = |message: String| {
         Some(RestoreStatus { phase: RunPhase::Pending, message, ..RestoreStatus::default() })
@@ -32,7 +42,9 @@ pub fn record(seen: &Snapshot, view: &View) -> Option<RestoreStatus> {
             false => format!("Job {name} belongs to another owner: remove it"),
         });
     }
-    seen.cluster.spec.restore_from.as_ref()?;
+    if seen.cluster.spec.restore_from.is_none() {
+        return lock(view).map(|_| abandoning());
+    }
     let serving = seen.pods.values().filter(|pod| pod.ready_for.is_some() && view.has_member(pod));
     let (serving, wanted) = (serving.count(), seen.cluster.spec.nodes);
     let is_formed = initialized(seen) || view.cluster_id.is_some();
@@ -43,13 +55,24 @@ pub fn record(seen: &Snapshot, view: &View) -> Option<RestoreStatus> {
     Some(RestoreStatus { phase: RunPhase::Running, message, ..RestoreStatus::default() })
 }
 
+/// The lock with which the cluster was formed. A restore that somebody started by hand is none of the operator's business.
+fn lock<'a>(view: &View<'a>) -> Option<&'a RestoreLock> {
+    view.cluster()?.restores.0.values().find(|lock| lock.initial)
+}
+
+fn abandoning() -> RestoreStatus {
+    let message = "it is being abandoned, because spec.restoreFrom was removed".to_owned();
+    RestoreStatus { phase: RunPhase::Running, message, ..RestoreStatus::default() }
+}
+
 fn is_ours(seen: &Snapshot, job: &JobSeen) -> bool {
     seen.cluster.metadata.uid.as_ref() == Some(&job.controller)
 }
 
 /// Is it the Job of the present `spec.restoreFrom`?
-fn is_for(seen: &Snapshot, job: &JobSeen) -> bool {
+fn is_for(seen: &Snapshot, view: &View, job: &JobSeen) -> bool {
     let asked = seen.cluster.spec.restore_from.as_ref().map(jobs::restore_inputs);
+    let asked = asked.or(lock(view).map(|_| jobs::ABANDON.to_owned()));
     is_ours(seen, job) && !job.deleting && asked.as_ref() == Some(&job.inputs)
 }
 
@@ -59,7 +82,7 @@ fn of_job(job: &JobSeen) -> RestoreStatus {
     let (phase, ended, message) = match &job.state {
         JobState::Active if complaint.is_empty() => (RunPhase::Running, None, String::new()),
         JobState::Active => (RunPhase::Running, None, format!("it is tried again: {complaint}")),
-        JobState::Succeeded(at) => (RunPhase::Succeeded, Some(*at), String::new()),
+        JobState::Succeeded(at) => (RunPhase::Succeeded, Some(*at), report.remarks()),
         JobState::Failed { at, .. } => (RunPhase::Failed, Some(*at), complaint),
     };
     let is_done = phase == RunPhase::Succeeded;
@@ -75,14 +98,22 @@ fn of_job(job: &JobSeen) -> RestoreStatus {
 }
 
 /// The Job is made, or ends where it is of no use: for another `restoreFrom`, or while the nodes sleep.
-pub fn step(seen: &Snapshot, record: Option<&RestoreStatus>, sleeps: bool) -> Option<Step> {
+pub fn step(
+    seen: &Snapshot,
+    view: &View,
+    record: Option<&RestoreStatus>,
+    sleeps: bool,
+) -> Option<Step> {
     let record = record.filter(|record| record.phase != RunPhase::Succeeded)?;
     let Some(job) = &seen.restore else {
-        let asked = seen.cluster.spec.restore_from.as_ref()?;
+        let job = || match &seen.cluster.spec.restore_from {
+            Some(asked) => jobs::restore(&seen.cluster, asked),
+            None => jobs::abandon(&seen.cluster),
+        };
         let due = record.phase == RunPhase::Running && !sleeps;
-        return due.then(|| Step::CreateJob(Box::new(jobs::restore(&seen.cluster, asked))));
+        return due.then(|| Step::CreateJob(Box::new(job())));
     };
-    let useless = !is_for(seen, job) || (sleeps && job.state == JobState::Active);
+    let useless = !is_for(seen, view, job) || (sleeps && job.state == JobState::Active);
     (useless && is_ours(seen, job) && !job.deleting)
         .then(|| Step::DeleteJob { name: job.name.clone(), uid: job.uid.clone() })
 }

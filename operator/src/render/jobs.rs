@@ -8,6 +8,8 @@ use crate::crd::{
     KVBackup, KVBackupSchedule, KVCluster, Place, RestoreFrom, S3Place, TlsLevel, VolumePlace,
 };
 
+/// The command, and the inputs, of the Job that abandons a restore.
+pub const ABANDON: &str = "abandon";
 /// Where the report goes: Kubernetes keeps it with the pod.
 const REPORT: &str = "/dev/termination-log";
 /// Variable with the name of the Job.
@@ -30,7 +32,7 @@ const LATE: i64 = 3_600;
 /// What one container is to do.
 struct Run<'a> {
     cluster: &'a KVCluster,
-    place: &'a Place,
+    place: Option<&'a Place>,
     /// Of its own, in the place of that of the nodes.
     service_account: Option<&'a str>,
     /// What comes after `kvasir backup`, the place being the second word.
@@ -45,7 +47,7 @@ pub fn backup(cluster: &KVCluster, asked: &KVBackup) -> Value {
     let spec = &asked.spec;
     let run = Run {
         cluster,
-        place: &spec.place,
+        place: Some(&spec.place),
         service_account: spec.service_account_name.as_deref(),
         words: create(&spec.place, &spec.buckets, None),
         with_token: cluster.spec.access.is_some(),
@@ -57,12 +59,12 @@ pub fn backup(cluster: &KVCluster, asked: &KVBackup) -> Value {
     job
 }
 
-/// The CronJob of a `KVBackupSchedule`. One of a cluster that sleeps begins nothing.
+/// The CronJob of a `KVBackupSchedule`. One of a cluster that sleeps or awaits its restore begins nothing.
 pub fn schedule(cluster: &KVCluster, asked: &KVBackupSchedule) -> Value {
     let spec = &asked.spec;
     let run = Run {
         cluster,
-        place: &spec.place,
+        place: Some(&spec.place),
         service_account: spec.service_account_name.as_deref(),
         words: create(&spec.place, &spec.buckets, spec.keep),
         with_token: cluster.spec.access.is_some(),
@@ -75,7 +77,7 @@ pub fn schedule(cluster: &KVCluster, asked: &KVBackupSchedule) -> Value {
     cron["metadata"]["labels"] = labels.clone();
     cron["spec"] = json!({
         "schedule": spec.schedule,
-        "suspend": spec.suspend || cluster.spec.hibernated,
+        "suspend": spec.suspend || cluster.spec.hibernated || cluster.awaits_restore(),
         "concurrencyPolicy": "Forbid",
         "startingDeadlineSeconds": LATE,
         "jobTemplate": {"metadata": {"labels": labels}, "spec": run.job()},
@@ -93,15 +95,36 @@ pub fn restore(cluster: &KVCluster, asked: &RestoreFrom) -> Value {
     words.extend(asked.backup.clone());
     let run = Run {
         cluster,
-        place: &asked.place,
+        place: Some(&asked.place),
         service_account: asked.service_account_name.as_deref(),
         words,
         // It declares buckets.
         with_token: true,
         deadline: WEEK,
     };
-    let mut job = object(cluster, "Job", &names::restore(cluster), owner(cluster));
-    job["metadata"]["annotations"][names::INPUTS] = json!(restore_inputs(asked));
+    restore_job(&run, &restore_inputs(asked))
+}
+
+/// The Job that opens a cluster whose `spec.restoreFrom` was removed. It takes the name of the one that restores, so the two
+/// never exist together.
+pub fn abandon(cluster: &KVCluster) -> Value {
+    let words = vec![ABANDON.to_owned()];
+    restore_job(
+        &Run {
+            cluster,
+            place: None,
+            service_account: None,
+            words,
+            with_token: true,
+            deadline: WEEK,
+        },
+        ABANDON,
+    )
+}
+
+fn restore_job(run: &Run, inputs: &str) -> Value {
+    let mut job = object(run.cluster, "Job", &names::restore(run.cluster), owner(run.cluster));
+    job["metadata"]["annotations"][names::INPUTS] = json!(inputs);
     job["spec"] = run.job();
     job
 }
@@ -200,7 +223,7 @@ impl Run<'_> {
         let mounts = self.mounts();
         let volumes: Vec<&Value> = mounts.iter().map(|(volume, _)| volume).collect();
         let mounted: Vec<&Value> = mounts.iter().map(|(_, mount)| mount).collect();
-        let mut env = self.place.s3.as_ref().map(environment).unwrap_or_default();
+        let mut env = self.s3().map(environment).unwrap_or_default();
         env.extend(self.creates().then(own_job));
         json!({
             "restartPolicy": "Never",
@@ -228,6 +251,10 @@ impl Run<'_> {
         })
     }
 
+    fn s3(&self) -> Option<&S3Place> {
+        self.place?.s3.as_ref()
+    }
+
     fn creates(&self) -> bool {
         self.words.first().is_some_and(|word| word == "create")
     }
@@ -244,7 +271,8 @@ impl Run<'_> {
             // A pod goes on with what another one of its Job left, and with nothing that was begun for somebody else.
             all.push(format!("--run=$({JOB})"));
         }
-        all.extend([server, format!("--report={REPORT}")]);
+        all.push(server);
+        all.extend(self.place.map(|_| format!("--report={REPORT}")));
         if encrypted {
             all.push(format!("--ca={CA_DIR}/{}", certificates::AUTHORITIES));
         }
@@ -276,10 +304,11 @@ impl Run<'_> {
             };
             all.push(read("ca", source, CA_DIR));
         }
-        if let Some(secret) = self.place.s3.as_ref().and_then(|s3| s3.ca_secret.as_deref()) {
+        if let Some(secret) = self.s3().and_then(|s3| s3.ca_secret.as_deref()) {
             all.push(read("s3-ca", authorities(secret), S3_CA_DIR));
         }
-        if let Some(VolumePlace { claim, .. }) = &self.place.volume {
+        if let Some(VolumePlace { claim, .. }) = self.place.and_then(|place| place.volume.as_ref())
+        {
             let source = json!({"name": "backups", "persistentVolumeClaim": {"claimName": claim}});
             all.push((source, json!({"name": "backups", "mountPath": BACKUPS})));
         }

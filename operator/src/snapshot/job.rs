@@ -56,11 +56,21 @@ pub struct Report {
     pub stored_bytes: Option<i64>,
     /// When the backup began, in an earlier run where this one went on with it.
     pub started: Option<String>,
+    /// The buckets that it was limited to.
+    pub buckets: Vec<String>,
+    pub warnings: Vec<String>,
     /// Why it is not complete, and what to do.
     pub error: Option<String>,
 }
 
 impl Report {
+    /// What a person should know about a success.
+    pub fn remarks(&self) -> String {
+        let only = (!self.buckets.is_empty())
+            .then(|| format!("only these buckets: {}", self.buckets.join(", ")));
+        self.warnings.iter().cloned().chain(only).collect::<Vec<_>>().join("; ")
+    }
+
     /// Reads what a container left. Where that is no report, such as the last lines of a log, it says what went wrong.
     pub fn read(message: &str) -> Self {
         let message = message.trim();

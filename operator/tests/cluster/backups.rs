@@ -57,6 +57,10 @@ impl Bench {
         self.world.settle();
     }
 
+    fn is_locked(&self) -> bool {
+        !self.world.nodes().document().expect("formed").restores.is_empty()
+    }
+
     fn message_of_restore(&self) -> String {
         self.status()["restore"]["message"].as_str().unwrap_or_default().to_owned()
     }
@@ -259,8 +263,10 @@ async fn a_cluster_may_be_used_without_the_backup_that_cannot_be_had() {
     bench.outcome(RESTORE, Outcome::Fails("bucket `cart` holds data"));
     bench.create(|spec| spec["restoreFrom"] = json!({"place": place()}));
     bench.rest(&mut bench.life(None)).await;
+    assert!(bench.is_locked());
     bench.edit(|spec| drop(spec.as_object_mut().unwrap().remove("restoreFrom")));
     bench.rest(&mut bench.life(None)).await;
+    assert!(!bench.is_locked() && bench.status()["restore"].is_null());
     assert_eq!(bench.condition("Ready"), held("True", "AllNodesServe"));
     assert_eq!(bench.names("jobs"), Vec::<String>::new());
 }
@@ -280,4 +286,56 @@ async fn a_restore_stops_while_the_cluster_sleeps() {
     bench.rest(&mut bench.life(None)).await;
     assert_eq!(bench.condition("Ready"), held("True", "AllNodesServe"));
     assert_eq!(bench.status()["restore"]["phase"], "Succeeded");
+}
+
+#[tokio::test]
+async fn no_backup_starts_before_the_restore_has_succeeded() {
+    // Nodes of 0.6 would refuse to be formed locked.
+    for (image, locks) in [("kvasir:0.7.0", true), ("kvasir:0.6.0", false)] {
+        let bench = Bench::new();
+        bench.outcome(RESTORE, Outcome::Fails("there is no complete backup `misspelt`"));
+        bench.create(|spec| {
+            (spec["restoreFrom"], spec["image"]) = (json!({"place": place()}), json!(image))
+        });
+        bench.ask("kvbackups", "one", json!({"cluster": NAME, "place": place()}));
+        bench.ask(
+            "kvbackupschedules",
+            "nightly",
+            json!({"cluster": NAME, "schedule": "* * * * *", "keep": 1, "place": place()}),
+        );
+        let mut life = bench.life(None);
+        for (waits, phase) in [(true, "Pending"), (false, "Succeeded")] {
+            bench.rest(&mut life).await;
+            assert_eq!(bench.is_locked(), waits && locks);
+            assert_eq!(bench.back_up(&life, "one").await["phase"], phase);
+            assert_eq!(bench.keep_schedule(&life).await.to_string().contains("restoreFrom"), waits);
+            assert_eq!(
+                bench.object("cronjobs", "nightly-backup").unwrap()["spec"]["suspend"],
+                waits
+            );
+            bench.world.holds().jobs.clear();
+            bench.delete("jobs", RESTORE);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_claim_for_backups_does_not_go_with_the_cluster_whose_label_it_has() {
+    let bench =
+        Bench::formed(|spec| spec["storage"]["retention"] = json!({"whenDeleted": "Delete"})).await;
+    let of_node =
+        bench.object("persistentvolumeclaims", &bench.names("persistentvolumeclaims")[0]).unwrap();
+    assert!(of_node["metadata"]["ownerReferences"].is_array());
+    let claim =
+        json!({"metadata": {"labels": of_node["metadata"]["labels"]}, "spec": of_node["spec"]});
+    bench
+        .world
+        .api
+        .with_store(|store| store.create(key("persistentvolumeclaims", NS, "backups-7"), claim))
+        .unwrap();
+    bench.rest(&mut bench.life(None)).await;
+    assert!(
+        bench.object("persistentvolumeclaims", "backups-7").unwrap()["metadata"]["ownerReferences"]
+            .is_null()
+    );
 }

@@ -1,5 +1,6 @@
 //! A cluster is backed up into an S3 bucket under load and lost with its volumes, and a larger one begins with the backup: by
 //! the manifests of `operator/GUIDE.md`, changed only in where the storage is and how large nodes are here.
+//! The new cluster, its schedule, a backup and its applications are applied at once, as GitOps does.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -204,13 +205,84 @@ fn held(scenario: &Scenario, cluster: &str) -> BTreeMap<String, String> {
 }
 
 /// Runs the schedule now, as a person does, and waits until the operator tells of the backup.
-fn run_schedule(scenario: &Scenario) -> String {
-    scenario.kubectl(&["create", "job", "--from=cronjob/nightly-backup", "now"]);
+fn run_schedule(scenario: &Scenario, name: &str) -> String {
+    scenario.kubectl(&[
+        "create",
+        "job",
+        &format!("--from=cronjob/{name}-backup"),
+        &format!("{name}-now"),
+    ]);
     until("the schedule has a backup", WELL, || {
-        let status = scenario.get("kvbs", "nightly").unwrap_or_default()["status"].clone();
+        let status = scenario.get("kvbs", name).unwrap_or_default()["status"].clone();
         let name = status["lastBackup"]["name"].as_str().map(str::to_string);
         name.ok_or_else(|| status.to_string())
     })
+}
+
+/// A pod that runs `kvasir` against the new cluster, and retries until that answers.
+fn application(name: &str, command: &[&str]) -> Value {
+    let args = [command, &["--server=again:8098", "--timeout=5m"]].concat();
+    json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {
+        "restartPolicy": "Never",
+        "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
+        "containers": [{
+            "name": name, "image": "localhost/kvasir:dev", "imagePullPolicy": "IfNotPresent", "args": args,
+            "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
+            "volumeMounts": [{"name": "input", "mountPath": "/input"}],
+        }],
+        "volumes": [{"name": "input", "configMap": {"name": "input"}}],
+    }})
+}
+
+/// Everything that Git holds beside the cluster.
+fn around_the_cluster(guide: &BTreeMap<String, Value>) -> Vec<Value> {
+    let [mut schedule, backup] = ["KVBackupSchedule", "KVBackup"].map(|kind| {
+        let mut object = guide[kind].clone();
+        object["metadata"]["name"] = json!("eager");
+        object["spec"]["cluster"] = json!("again");
+        object
+    });
+    (schedule["spec"]["schedule"], schedule["spec"]["keep"]) = (json!("* * * * *"), json!(1));
+    vec![
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "input"}, "data": {"a.tsv": "early\tbird\n"}}),
+        application(
+            "writer",
+            &["import", "/input/a.tsv", "--bucket=early", "--state=/dev/shm/state"],
+        ),
+        application("reader", &["export", "orders"]),
+        schedule,
+        backup,
+    ]
+}
+
+/// The status of a `KVBackup`, once it is complete.
+fn completed(scenario: &Scenario, name: &str) -> Value {
+    scenario.kubectl(&[
+        "wait",
+        &format!("kvb/{name}"),
+        "--for=condition=Complete",
+        "--timeout=120s",
+    ]);
+    scenario.get("kvb", name).expect("it is there")["status"].clone()
+}
+
+/// A restore that fails keeps its cluster closed until it is abandoned.
+fn fail_and_abandon(scenario: &Scenario, restore_from: &Value) {
+    let mut manifest = Kvc::manifest("typo");
+    manifest["spec"]["nodes"] = json!(1);
+    manifest["spec"]["replication"] = json!({"factors": [{"datacenter": "dc1", "factor": 1}]});
+    manifest["spec"]["restoreFrom"] = json!({"place": restore_from["place"], "backup": "misspelt"});
+    let typo = Kvc::apply(scenario, &manifest);
+    until("the restore fails", WELL, || {
+        let ready = typo.condition("Ready").unwrap_or_default();
+        if ready["reason"] == "RestoreFailed" { Ok(()) } else { Err(ready.to_string()) }
+    });
+    let client = Forward::to(&scenario.namespace, "service/typo", 8098);
+    let put = || client.curl("/v1/kv/b/k", &["-X", "PUT", "-d", "v"]);
+    assert_eq!(put().json()["code"], "restoring");
+    typo.change(&json!({"restoreFrom": null}));
+    typo.wait_ready(WELL);
+    assert!(put().ok);
 }
 
 #[test]
@@ -240,33 +312,36 @@ fn a_lost_cluster_comes_back_larger_with_every_key() {
 
     let way = Forward::to(&scenario.namespace, "service/demo", 8098);
     let load = Load::start(way.address());
-    let scheduled = run_schedule(&scenario);
+    let scheduled = run_schedule(&scenario, "nightly");
     step("its schedule has a backup");
     let from_ms = load.now_ms().saturating_sub(50);
     scenario.apply_value(&guide["KVBackup"]);
     let backup = guide["KVBackup"]["metadata"]["name"].as_str().expect("a name").to_string();
-    scenario.kubectl(&[
-        "wait",
-        &format!("kvb/{backup}"),
-        "--for=condition=Complete",
-        "--timeout=120s",
-    ]);
-    let made = scenario.get("kvb", &backup).expect("it is there")["status"].clone();
+    let made = completed(&scenario, &backup);
     load.tell(Order::End(from_ms, load.now_ms() + 50));
     let keys = made["keys"].as_u64().unwrap_or_default() as usize;
     assert!(keys > BATCH * BATCHES, "those of the load too: {made}");
     assert_ne!(made["backup"], scheduled.as_str());
-    step("there is another backup");
+    let mut partial = guide["KVBackup"].clone();
+    (partial["metadata"]["name"], partial["spec"]["buckets"]) =
+        (json!("partial"), json!(["ordres"]));
+    scenario.apply_value(&partial);
+    let partial = completed(&scenario, "partial");
+    assert!(partial["message"].to_string().contains("`ordres` holds no keys"), "{partial}");
+    step("there is another backup, and a newer one of a misspelt bucket");
 
     scenario.kubectl(&["delete", "kvc", "demo", "--timeout=120s"]);
     scenario.kubectl(&["delete", "pvc", "--all", "--timeout=120s"]);
     step("the cluster and its volumes are gone");
 
+    let mut items = around_the_cluster(&guide);
     let manifest = guide.get_mut("KVCluster").expect("a new cluster");
     // Five nodes on three small workers.
     manifest["spec"]["topology"] = json!({"allowMultipleNodesPerWorker": true});
     manifest["spec"]["resources"] = Kvc::manifest("again")["spec"]["resources"].clone();
-    let again = Kvc::apply(&scenario, manifest);
+    items.push(manifest.clone());
+    scenario.apply_value(&json!({"apiVersion": "v1", "kind": "List", "items": items}));
+    let again = Kvc { scenario: &scenario, name: "again".to_owned() };
     let mut reasons = Vec::new();
     until("the new cluster is ready", WELL, || {
         let ready = again.condition("Ready").ok_or("no status yet")?;
@@ -286,6 +361,37 @@ fn a_lost_cluster_comes_back_larger_with_every_key() {
     let (there, wrong) = load.judged.join().expect("it judges");
     assert!(wrong.is_empty() && there > 75, "{there} keys of the load: {wrong}");
     step("every key is there");
-    scenario.kubectl(&["delete", "kvc", "again", "--timeout=120s"]);
+
+    scenario.kubectl(&[
+        "wait",
+        "pod/writer",
+        "pod/reader",
+        "--for=jsonpath={.status.phase}=Succeeded",
+        "--timeout=120s",
+    ]);
+    let read = scenario.kubectl(&["logs", "reader"]).out;
+    assert_eq!(
+        read.matches("order/").count(),
+        BATCH * BATCHES,
+        "it never saw a part of the bucket"
+    );
+    assert_eq!(way.curl("/v1/kv/early/early", &[]).out, "bird");
+    assert!(completed(&scenario, "eager")["keys"].as_u64() >= made["keys"].as_u64());
+    run_schedule(&scenario, "eager");
+    let listed = command(
+        "curl",
+        &["-sS", &format!("{}/backups?prefix=demo/backups/", storage.endpoint)],
+        "",
+    )
+    .out;
+    for old in [&json!(scheduled), &made["backup"], &partial["backup"]] {
+        assert!(listed.contains(old.as_str().expect("a name")), "keep: 1 removed {old}: {listed}");
+    }
+    step("applications and backups have waited, and the old backups are kept");
+
+    scenario.kubectl(&["delete", "kvbs", "--all"]);
+    fail_and_abandon(&scenario, &manifest["spec"]["restoreFrom"]);
+    step("a failed restore is abandoned");
+    scenario.kubectl(&["delete", "kvc", "again", "typo", "--timeout=120s"]);
     scenario.remove();
 }

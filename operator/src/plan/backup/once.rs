@@ -54,6 +54,9 @@ pub fn plan(seen: &Seen) -> (KVBackupStatus, Option<Value>) {
 
 /// Why the data of the cluster cannot be read.
 fn unavailable(cluster: &KVCluster) -> Option<String> {
+    if cluster.awaits_restore() {
+        return Some("its restore has not finished".to_owned());
+    }
     let conditions = cluster.status.as_ref().map_or(&[][..], |status| &status.conditions);
     match conditions.iter().find(|held| held.type_ == condition::AVAILABLE) {
         Some(held) if held.status == "True" => None,
@@ -68,7 +71,7 @@ fn of_job(job: &JobSeen) -> KVBackupStatus {
     let (phase, ended, message) = match &job.state {
         JobState::Active if complaint.is_empty() => (RunPhase::Running, None, String::new()),
         JobState::Active => (RunPhase::Running, None, format!("it is tried again: {complaint}")),
-        JobState::Succeeded(at) => (RunPhase::Succeeded, Some(*at), String::new()),
+        JobState::Succeeded(at) => (RunPhase::Succeeded, Some(*at), report.remarks()),
         JobState::Failed { at, .. } => (RunPhase::Failed, Some(*at), complaint),
     };
     let is_done = phase == RunPhase::Succeeded;

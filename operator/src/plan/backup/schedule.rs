@@ -119,6 +119,14 @@ fn overdue(seen: &Seen, status: &KVBackupScheduleStatus) -> Verdict {
         Some(at) => format!("the last complete backup is of {at}"),
         None => "there is no complete backup yet".to_owned(),
     };
+    let newest = seen.jobs.iter().rfind(|job| matches!(job.state, JobState::Succeeded(_)));
+    for warning in newest.iter().flat_map(|job| &job.report).flat_map(|report| &report.warnings) {
+        what = format!("{what}; {warning}");
+    }
+    if seen.cluster.as_ref().is_some_and(KVCluster::awaits_restore) {
+        what +=
+            "; no backup starts until spec.restoreFrom of the cluster has succeeded or is removed";
+    }
     if seen.now.duration_since(since) <= limit(spec.overdue_after_seconds, &spec.schedule) {
         return say("False", "InTime", &what);
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use super::nodes::Nodes;
 use super::{set_status, terminating, text};
 use crate::api::key;
 use crate::api::kinds::by_plural;
@@ -24,13 +25,17 @@ pub enum Outcome {
 }
 
 /// One turn over all Jobs.
-pub fn turn(store: &mut Store, outcomes: &BTreeMap<String, Outcome>) {
+pub fn turn(store: &mut Store, nodes: &mut Nodes, outcomes: &BTreeMap<String, Outcome>) {
     for (job, object) in store.list(by_plural("jobs"), "") {
         let is_over = object["status"]["conditions"].is_array();
         if terminating(&object) || is_over {
             continue;
         }
-        let outcome = outcomes.get(&job.name);
+        let command = text(&object, "/spec/template/spec/containers/0/args/1");
+        let outcome = outcomes.get(&job.name).filter(|_| command != "abandon");
+        if outcome.is_none() && ["restore", "abandon"].contains(&command) {
+            nodes.unlock();
+        }
         let pod = key("pods", &job.namespace, &format!("{}-x7k2p", job.name));
         if store.get(&pod).is_none() {
             let made = made(&job, &object);

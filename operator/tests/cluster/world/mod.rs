@@ -91,7 +91,7 @@ impl World {
         let before = self.api.state().store.revision();
         let heard = self.api.with_store(|store| {
             statefulset::turn(store);
-            jobs::turn(store, &holds.jobs);
+            jobs::turn(store, &mut nodes, &holds.jobs);
             kubelet::turn(store, &mut nodes, &holds);
             garbage::turn(store);
             let pods = store.list(crate::api::kinds::by_plural("pods"), "");

@@ -222,6 +222,17 @@ impl Nodes {
         true
     }
 
+    /// What a restore does at its end, and so does abandoning it.
+    pub fn unlock(&mut self) {
+        let Some(newest) = self.document().cloned() else { return };
+        let child = Sealed::new(Document { restores: Default::default(), ..newest.child() });
+        for volume in
+            self.volumes.values_mut().filter(|volume| volume.document.as_ref() == Some(&newest))
+        {
+            volume.document = Some(child.clone());
+        }
+    }
+
     /// Stops what runs in none of these pods: their objects are gone.
     pub fn keep_only(&mut self, uids: &BTreeSet<String>) {
         self.running.retain(|uid, _| uids.contains(uid));
@@ -381,7 +392,11 @@ impl Nodes {
             replication: asked.replication,
             defaults: asked.defaults.unwrap_or_default().settings(),
         };
-        let (document, _) = Document::first(new).map_err(|error| Box::new(Problem::from(error)))?;
+        let (mut document, _) =
+            Document::first(new).map_err(|error| Box::new(Problem::from(error)))?;
+        if asked.await_restore {
+            document.restores = kvasir_core::ring::Restores::initial();
+        }
         let document = Sealed::new(document);
         self.formed += 1;
         for volume in self.volumes.values_mut() {
