@@ -120,7 +120,7 @@ impl Control {
     /// Takes note of the free bytes of the volume: also while there is no room for the next beat.
     pub(super) async fn look_at_room(&self) {
         let space = self.files.space().await;
-        self.disk_free.set(space.filter(|space| space.total > 0).map(|space| space.free));
+        self.disk_free.set(space.map(|space| space.free));
         if let Some(space) = space {
             self.replica.room().look(space);
         }

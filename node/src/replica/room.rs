@@ -33,8 +33,7 @@ impl Room {
     pub fn look(&self, Space { free, total }: Space) {
         let reserve = self.reserve.min(total / PARTS);
         let enough = if self.is_short() { 2 * reserve } else { reserve };
-        // ramfs and some FUSE file systems report no size at all.
-        let short = total > 0 && free <= enough;
+        let short = free <= enough;
         self.total.store(total, Relaxed);
         if self.short.swap(short, Relaxed) != short {
             match short {
@@ -104,7 +103,6 @@ mod tests {
         assert!(!look(101, 10_000) && look(100, 10_000));
         assert!(look(200, 10_000), "twice as much is needed to go on");
         assert!(!look(201, 10_000));
-        assert!(!look(0, 0), "a file system without a size is not full");
         // Of a small volume less is kept.
         assert!(!look(11, 160) && look(10, 160) && !look(21, 160));
         let value = Payload::Value { bytes: "v".into(), content_type: None };

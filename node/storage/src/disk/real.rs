@@ -140,6 +140,10 @@ impl Disk for RealDisk {
 
     fn space(&self, dir: &Path) -> io::Result<Space> {
         let stat = rustix::fs::statvfs(dir)?;
+        // ramfs and some FUSE file systems report no size. That is not a full disk.
+        if stat.f_blocks == 0 {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
         let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
         Ok(Space { free: bytes(stat.f_bavail), total: bytes(stat.f_blocks) })
     }
@@ -289,5 +293,14 @@ mod tests {
         assert!(matches!(second, Err(e) if e.kind() == io::ErrorKind::WouldBlock));
         drop(held);
         assert!(RealDisk.lock(&path).is_ok());
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_file_system_without_a_size_is_not_reported_as_full() {
+        assert_eq!(
+            RealDisk.space(Path::new("/proc")).unwrap_err().kind(),
+            io::ErrorKind::Unsupported
+        );
     }
 }
