@@ -26,18 +26,18 @@ use tokio::time::sleep;
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The way to the nodes of a simulation.
-struct Way {
+pub struct Way {
     http: HttpClient,
     servers: String,
 }
 
 impl Way {
-    fn to(sim: &Sim) -> Self {
+    pub fn to(sim: &Sim) -> Self {
         Self { http: sim.client(PATIENCE), servers: sim.servers().join(",") }
     }
 
     /// A client of the command line.
-    fn client(&self) -> Client {
+    pub fn client(&self) -> Client {
         let servers = servers::parse("--server", &self.servers, 8098).expect("servers");
         let bounds = Bounds { total: PATIENCE, attempt: Duration::from_secs(5), tries: 0 };
         let connect = |server: &Server| self.http.connections(&server.authority());

@@ -4,6 +4,7 @@
 
 mod all_buckets;
 mod backup;
+mod backup_sequences;
 mod buckets;
 mod chaos;
 mod datacenters;

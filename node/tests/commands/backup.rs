@@ -1,0 +1,129 @@
+//! `kvasir backup` against real nodes: what it refuses, what it says, and who has to wait for a restore.
+
+use crate::readme::{readme, shell};
+use crate::setup::run;
+
+/// `fresh [SETTING...]` replaces the cluster by an empty one. `stuck_restore` leaves a restore that has begun to write: the
+/// node refuses the backup's large value.
+const CLUSTER: &str = r#"
+free_ports
+start() { stop; kvasir serve --single-node --set redis.listen=127.0.0.1:$((BASE+1)) "$@" >log 2>&1 & ready; }
+fresh() { stop; rm -rf kvasir-data; start "$@"; }
+says() { "${@:2}" >said 2>&1 && grep -qF -- "$1" said || { echo "expected $*" >&2; cat said >&2; exit 1; }; }
+redis() { exec 3<>/dev/tcp/127.0.0.1/$((BASE+1)); printf '%s\r\n' "$1" >&3; head -n 1 <&3; }
+fresh
+kvasir put orders a old; kvasir put people b a-rather-large-value
+stuck_restore() { fresh --set http.value_max_bytes=10B; fails abandon kvasir backup restore place; }
+"#;
+
+fn with_cluster(script: &str) -> String {
+    run(&format!("{CLUSTER}{script}"))
+}
+
+#[test]
+fn clients_and_backups_wait_for_a_restore_which_keeps_to_its_backup() {
+    with_cluster(
+        r#"
+        kvasir backup create place
+        kvasir del orders a; kvasir backup create newer
+        stuck_restore
+        cp -r newer/* place; start
+        says 'retry-after: 1' curl -si $KVASIR_URL/v1/kv/orders/a
+        says restoring curl -s $KVASIR_URL/v1/batch -d '{"op":"put","bucket":"x","key":"k","value":"v"}'
+        fails restoring kvasir del orders a
+        for command in 'SET k v' 'GET k' DBSIZE FLUSHALL; do says -LOADING redis "$command"; done
+        says 'is unfinished' kvasir status
+        says 'kvasir_ring_restores 1' curl -s $KVASIR_ADMIN_URL/metrics
+        fails 'no backup was made' kvasir backup create place
+        fails 'is unfinished' kvasir backup restore newer
+        says resuming kvasir backup restore place
+        says old kvasir get orders a; says +OK redis 'SET k v'
+
+        stuck_restore
+        says abandoned kvasir backup abandon
+        kvasir put orders new v
+        fails 'holds data' kvasir backup restore place
+        kvasir get orders new"#,
+    );
+}
+
+#[test]
+fn a_cluster_formed_for_a_restore_stays_closed_after_one_that_was_refused() {
+    with_cluster(
+        "kvasir backup create place; stop; rm -r kvasir-data
+        kvasir serve >log 2>&1 &
+        kvasir init --replicas 1 --nodes 1 --await-restore
+        fails 'no bucket `ordres`' kvasir backup restore place --bucket ordres
+        fails restoring kvasir put other k v
+        kvasir backup restore place; says old kvasir get orders a",
+    );
+}
+
+#[test]
+fn selections_are_named_and_values_keep_their_own_expiry() {
+    with_cluster(
+        "kvasir bucket set orders --ttl 1h
+        says '`ordres` holds no keys' kvasir backup create other --bucket ordres
+        kvasir backup create other --bucket people
+        kvasir backup create place --bucket orders
+        fresh; kvasir bucket set orders --ttl 1h
+        fails 'covers all buckets' kvasir backup restore other
+        says 'only orders' kvasir backup restore place
+        kvasir put orders new v
+        [ $(kvasir export orders | grep -c expires_ms) = 1 ]",
+    );
+}
+
+#[test]
+fn a_cluster_with_an_access_file_is_backed_up_with_its_settings_and_locked_only_by_admins() {
+    with_cluster(
+        r#"
+        user() { echo "  $1: {tokens: [$(kvasir token new $1 --out $1)], grants: [{bucket: '*', may: [$2]}]}"; }
+        { echo users:; user ops 'read, write, admin'; user app 'read, write'; } >access.yaml
+        kvasir bucket set orders --ttl 1h
+        export KVASIR_ACCESS__FILE=access.yaml KVASIR_TOKEN_FILE=ops
+        start; kvasir backup create place; stuck_restore
+        fails not_allowed kvasir backup restore place --token-file app
+        fails not_allowed kvasir backup abandon --token-file app
+        says not_allowed curl -s $KVASIR_URL/v1/kv/orders/a -H 'X-Kvasir-Restore: 2' -H "Authorization: Bearer $(cat app)"
+        start; kvasir backup restore place
+        says 3600 kvasir bucket list -o json"#,
+    );
+}
+
+#[test]
+fn the_report_never_keeps_an_earlier_success() {
+    with_cluster(
+        r#"
+        for signal in KILL TERM; do
+          kvasir backup create place --report report; grep '"complete":true' report
+          kvasir backup create place --report report --server 127.0.0.1:$((BASE+2)) &
+          soon grep '"complete":false' report
+          kill -$signal $!; wait $! || true
+        done
+        grep interrupted report"#,
+    );
+}
+
+#[test]
+fn backups_of_0_6_are_usable_and_never_expire() {
+    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixture/backup-0.6");
+    let page = readme("node/BACKUP.md");
+    let by_hand = shell(&page).pop().unwrap();
+    with_cluster(&format!(
+        r#"
+        cp -r '{fixture}' place; all=(place/backups/*); NAME=$(basename ${{all[1]}} .json)
+        fresh; kvasir backup verify place
+        says '21 keys' kvasir backup restore place
+        says 3600 kvasir bucket show sessions -o json
+        for _ in 1 2; do says 'record no cluster' kvasir backup create place --keep 1; done
+        [ $(kvasir backup list place | grep -c complete) = 3 ]
+        echo cut >${{all[0]}}
+        says unusable kvasir backup list place
+        fails "$NAME: 21 keys" kvasir backup verify place
+        kvasir backup delete place $(basename ${{all[0]}} .json); kvasir backup verify place
+        fresh; cd place
+        {by_hand}
+        [ $(kvasir export orders | wc -l) = 21 ]"#
+    ));
+}
