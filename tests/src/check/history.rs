@@ -99,6 +99,13 @@ pub struct History {
     pub operations: Vec<Operation>,
 }
 
+impl Operation {
+    /// Whether it was under way in any of these periods.
+    pub fn overlaps(&self, periods: &[std::ops::Range<u64>]) -> bool {
+        periods.iter().any(|period| self.start_ms < period.end && period.start <= self.end_ms)
+    }
+}
+
 impl History {
     /// How many operations began in a span of the run's clock, and within how many milliseconds 99 of 100 of
     /// them were answered.

@@ -26,6 +26,9 @@ pub struct Evidence<'a> {
     pub acks: usize,
     /// From when on no operation may fail, in milliseconds of the history; none where faults went on.
     pub calm_from_ms: Option<u64>,
+    /// When some disk was full. A read of such a time may show a failed write that read repair has no room to store, so later
+    /// reads need not agree with it. It is still checked against all that was acknowledged.
+    pub full_disks: &'a [std::ops::Range<u64>],
     /// What replicas held alone, at whatever time.
     pub earlier: &'a [Held],
     /// What they held in the end, when the owners of a key must hold the same.
@@ -44,6 +47,7 @@ impl<'a> Evidence<'a> {
             last_write_wins: false,
             acks: 0,
             calm_from_ms: None,
+            full_disks: &[],
             earlier: &[],
             last: &[],
             measured: &[],
@@ -57,14 +61,14 @@ pub fn judge(evidence: &Evidence<'_>) -> Report {
     let mut report = check(history, evidence.demand);
     let found = &mut report.violations;
     match (evidence.last_write_wins, evidence.strict) {
-        (false, true) => found.extend(regular::violations(history)),
+        (false, true) => found.extend(regular::violations_with(history, evidence.full_disks)),
         (false, false) => {
             let from = evidence.calm_from_ms;
             found.extend(from.into_iter().flat_map(|from| gone::calm(history, from)));
         }
         (true, strict) => {
             found.retain(|v| !matches!(v.rule(), "lost" | "returned" | "false conflict"));
-            let owed = last_write::violations(history);
+            let owed = last_write::violations_with(history, evidence.full_disks);
             found.extend(owed.into_iter().filter(|v| strict || v.rule() == "several"));
             found.extend(last_write::vanished(history).into_iter().filter(|_| !strict));
         }

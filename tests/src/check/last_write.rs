@@ -16,6 +16,7 @@
 //! [`vanished`] holds whoever was counted: a key that nobody deletes and whose life never ends does not become empty.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::history::{History, Kind, Operation, Outcome};
 use super::rules::Violation;
@@ -23,6 +24,8 @@ use super::rules::Violation;
 #[derive(Default)]
 struct Key<'a> {
     reads: Vec<&'a Operation>,
+    /// The reads that later ones must agree with.
+    binding: Vec<&'a Operation>,
     puts: BTreeMap<u64, &'a Operation>,
     deletes: Vec<&'a Operation>,
     /// Operations after which the key may end by itself.
@@ -33,7 +36,12 @@ struct Key<'a> {
 
 /// Every read that breaks a rule, at most one violation for each.
 pub fn violations(history: &History) -> Vec<Violation> {
-    let keys = keys(history);
+    violations_with(history, &[])
+}
+
+/// The same, where disks were full at times: see [`super::Evidence::full_disks`].
+pub fn violations_with(history: &History, full_disks: &[Range<u64>]) -> Vec<Violation> {
+    let keys = keys(history, full_disks);
     let found = |(name, key): (&&str, &Key<'_>)| {
         key.reads.iter().filter_map(|read| key.judge(name, read)).collect::<Vec<_>>()
     };
@@ -42,7 +50,7 @@ pub fn violations(history: &History) -> Vec<Violation> {
 
 /// Settled reads of nothing where something was acknowledged and nobody had put an end to the key.
 pub fn vanished(history: &History) -> Vec<Violation> {
-    let keys = keys(history);
+    let keys = keys(history, &[]);
     let found = |(name, key): (&&str, &Key<'_>)| {
         let ends = key.deletes.iter().chain(&key.ends).map(|one| one.start_ms);
         let first = ends.min().unwrap_or(u64::MAX);
@@ -56,12 +64,15 @@ pub fn vanished(history: &History) -> Vec<Violation> {
     keys.iter().flat_map(found).collect()
 }
 
-fn keys(history: &History) -> BTreeMap<&str, Key<'_>> {
+fn keys<'a>(history: &'a History, full_disks: &[Range<u64>]) -> BTreeMap<&'a str, Key<'a>> {
     let mut keys: BTreeMap<&str, Key<'_>> = BTreeMap::new();
     for operation in &history.operations {
         let key = keys.entry(&operation.key).or_default();
         match (operation.op, operation.outcome) {
-            (Kind::Get, Outcome::Ok) => key.reads.push(operation),
+            (Kind::Get, Outcome::Ok) => {
+                key.reads.push(operation);
+                key.binding.extend((!operation.overlaps(full_disks)).then_some(operation));
+            }
             (Kind::Put, Outcome::Ok | Outcome::Unknown) => {
                 key.puts.insert(operation.id, operation);
             }
@@ -77,7 +88,7 @@ fn keys(history: &History) -> BTreeMap<&str, Key<'_>> {
 impl Key<'_> {
     fn learn(&mut self) {
         let acknowledged = self.puts.values().filter(|p| p.outcome == Outcome::Ok);
-        let shown = self.reads.iter().flat_map(|r| r.values.iter().map(|v| (*v, r.end_ms)));
+        let shown = self.binding.iter().flat_map(|r| r.values.iter().map(|v| (*v, r.end_ms)));
         for (value, from) in acknowledged.map(|p| (p.id, p.end_ms)).chain(shown) {
             let known = self.known.entry(value).or_insert(from);
             *known = from.min(*known);
@@ -117,7 +128,7 @@ impl Key<'_> {
     /// An earlier read that did not show the value though it was known and had ended.
     fn beaten(&self, value: u64, read: &Operation) -> Option<u64> {
         let from = self.final_from(value)?;
-        let before = self.reads.iter().filter(|r| r.end_ms < read.start_ms && r.start_ms > from);
+        let before = self.binding.iter().filter(|r| r.end_ms < read.start_ms && r.start_ms > from);
         let proves = |r: &Operation| !r.values.is_empty() || !self.is_last(&self.ends, r);
         before.filter(|r| r.values != [value] && proves(r)).map(|r| r.id).next()
     }
@@ -270,5 +281,11 @@ mod tests {
         assert_eq!(found(&steps), returned(4, 1, 3));
         let overlapping = [one, other, (Get, &[2], Ok, 5, 7), (Get, &[1], Ok, 6, 8)];
         assert_eq!(found(&overlapping), vec![]);
+    }
+
+    #[test]
+    fn full_disks_excuse_no_read_that_misses_an_acknowledged_write() {
+        let steps = history(&[(Put, &[], Ok, 0, 1), (Put, &[], Ok, 2, 3), (Get, &[1], Ok, 4, 5)]);
+        assert_eq!(violations_with(&steps, &[0..4, 4..9]), returned(3, 1, 2));
     }
 }

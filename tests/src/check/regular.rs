@@ -10,6 +10,7 @@
 //! show what an acknowledged operation that ended before had superseded.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use super::causality::Causality;
 use super::history::{History, Kind, Operation, Outcome};
@@ -29,6 +30,8 @@ pub fn of_backup(
 #[derive(Default)]
 struct Key<'a> {
     reads: Vec<&'a Operation>,
+    /// The reads that later ones must agree with.
+    binding: Vec<&'a Operation>,
     puts: BTreeMap<u64, &'a Operation>,
     deletes: Vec<&'a Operation>,
     /// Value to the time from which it is known.
@@ -37,12 +40,20 @@ struct Key<'a> {
 
 /// Every read that owes something, at most one violation for each.
 pub fn violations(history: &History) -> Vec<Violation> {
+    violations_with(history, &[])
+}
+
+/// The same, where disks were full at times: see [`super::Evidence::full_disks`].
+pub fn violations_with(history: &History, full_disks: &[Range<u64>]) -> Vec<Violation> {
     let causality = Causality::of(history);
     let mut keys: BTreeMap<&str, Key<'_>> = BTreeMap::new();
     for operation in &history.operations {
         let key = keys.entry(&operation.key).or_default();
         match (operation.op, operation.outcome) {
-            (Kind::Get, Outcome::Ok) => key.reads.push(operation),
+            (Kind::Get, Outcome::Ok) => {
+                key.reads.push(operation);
+                key.binding.extend((!operation.overlaps(full_disks)).then_some(operation));
+            }
             (Kind::Put, Outcome::Ok | Outcome::Unknown) => {
                 key.puts.insert(operation.id, operation);
             }
@@ -64,7 +75,7 @@ pub fn violations(history: &History) -> Vec<Violation> {
 impl Key<'_> {
     fn learn(&mut self) {
         let acknowledged = self.puts.values().filter(|p| p.outcome == Outcome::Ok);
-        let shown = self.reads.iter().flat_map(|r| r.values.iter().map(|v| (*v, r.end_ms)));
+        let shown = self.binding.iter().flat_map(|r| r.values.iter().map(|v| (*v, r.end_ms)));
         for (value, from) in acknowledged.map(|p| (p.id, p.end_ms)).chain(shown) {
             let known = self.known.entry(value).or_insert(from);
             *known = from.min(*known);

@@ -187,6 +187,17 @@ impl FromStr for Script {
 }
 
 impl Script {
+    /// When nodes refuse values for want of room, on a clock by which the script starts at `from_ms` and lasts `length_ms`.
+    pub fn full_disks(&self, from_ms: u64, length_ms: u64) -> Vec<std::ops::Range<u64>> {
+        /// A node takes a moment to notice that it has room again.
+        const NOTICED_MS: u64 = 2_000;
+        let full = self.0.iter().filter(|timed| matches!(timed.fault, Fault::Full(_)));
+        full.map(|timed| {
+            from_ms + timed.at..from_ms + length_ms.min(timed.at + timed.lasts) + NOTICED_MS
+        })
+        .collect()
+    }
+
     /// Random faults for so many hosts within so many milliseconds, about one in 25 s.
     pub fn draw(rng: &mut SmallRng, hosts: usize, within_ms: u64) -> Self {
         let count = within_ms / 25_000 + rng.random_range(1..4);

@@ -225,6 +225,7 @@ pub async fn tell(story: &Story) -> Told {
         last_write_wins: story.last_write_wins,
         acks: story.named(),
         calm_from_ms: Some(stage.calm_from_ms),
+        full_disks: &story.script.full_disks(chaos_from, story.chaos_ms),
         earlier: &held.before,
         last: &held.after,
         measured: &stage.measured,

@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use hyper::Method;
 use kvasir_storage::{Disk, Space};
+use kvasir_tests::check::{History, last_write};
 use kvasir_tests::load::http::{Answer, Ask};
 use kvasir_tests::sim::{Conditions, Sim, run};
+use serde_json::json;
 
 async fn ask(sim: &Sim, host: usize, method: Method, key: &str, body: Vec<u8>) -> Answer {
     let level = if method == Method::GET { "r" } else { "w" };
@@ -147,5 +149,39 @@ fn deletes_are_taken_while_no_node_has_room_for_values() {
             assert_eq!(ask(&sim, host, Method::DELETE, &key, vec![]).await.status, 204);
             assert_eq!(ask(&sim, (host + 1) % 3, Method::GET, &key, vec![]).await.status, 404);
         }
+    });
+}
+
+#[test]
+fn a_failed_write_may_show_once_while_disks_are_full_and_the_checker_knows_it() {
+    run(async {
+        let mut sim = Sim::new(145, 3, &[]);
+        sim.defaults = json!({ "mode": "lastWriteWins" });
+        sim.form(3).await;
+        let mut history = History::default();
+        let mut step = async |id: u64, method: Method| {
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            let body = if method == Method::PUT { id.to_string() } else { String::new() };
+            let answer = ask(&sim, 0, method.clone(), "key", body.into()).await;
+            let values: Vec<u64> = answer.text().parse().into_iter().collect();
+            let operation = json!({
+                "id": id, "client": 0, "op": method.as_str().to_lowercase(), "key": "key", "values": values,
+                "consistency": "quorum", "server": "n0", "startMs": 10 * id, "endMs": 10 * id + 1,
+                "outcome": if answer.status < 300 { "ok" } else { "unknown" }, "settled": false,
+            });
+            history.operations.push(serde_json::from_value(operation).expect("an operation"));
+            (answer.status, values)
+        };
+        assert_eq!(step(1, Method::PUT).await.0, 204);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        (1..3).for_each(|host| sim.disk(host).set_capacity(Some(0)));
+        assert_eq!(step(2, Method::PUT).await.0, 507);
+        // Without the third replica, nothing tells the failed write from an acknowledged one.
+        sim.weather.cut(2, 0);
+        assert_eq!(step(3, Method::GET).await, (200, vec![2]));
+        sim.weather.heal();
+        assert_eq!(step(4, Method::GET).await, (200, vec![1]));
+        assert_eq!(last_write::violations(&history).len(), 1);
+        assert_eq!(last_write::violations_with(&history, std::slice::from_ref(&(15..50))), []);
     });
 }
