@@ -70,7 +70,9 @@ spec:
                 minLength: 1
                 type: string
               keep:
-                description: "How many backups of the place are kept: after each success the oldest ones beyond that go. When absent, all."
+                description: >-
+                  How many backups of this cluster with the same `buckets` are kept; older ones
+                  are removed after each success. When absent, all.
                 format: int32
                 maximum: 100000.0
                 minimum: 1.0

@@ -508,11 +508,11 @@ spec:
                 type: object
               restoreFrom:
                 description: >-
-                  The backup that a new cluster begins with. It is restored once, as soon as the
-                  nodes serve.
+                  The backup that a new cluster begins with. It is restored once; until then
+                  clients get a retryable error. Removing the field abandons the restore.
                 properties:
                   backup:
-                    description: Name of the backup; when absent, the newest complete one.
+                    description: Name of the backup; when absent, the newest one of all buckets.
                     maxLength: 255
                     minLength: 1
                     pattern: ^[a-zA-Z0-9]
