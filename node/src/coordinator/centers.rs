@@ -238,7 +238,9 @@ impl Crossing {
 /// Whether those that stored a write are a majority of the copies in a data center.
 fn majority(plan: &Plan, datacenter: &str, told: &[(NodeId, Result<Stored, Refusal>)]) -> bool {
     let Ok(mut tally) = plan.tally_in(Level::LocalQuorum, datacenter) else { return false };
-    let stored = told.iter().filter(|(_, said)| said.is_ok());
+    // The coordinator may need the answers of the others then (`witnesses.rs`).
+    let counts = |node| !(plan.last_write_wins() && plan.is_rebuilding(node));
+    let stored = told.iter().filter(|(node, said)| said.is_ok() && counts(*node));
     // Who is not counted there does not count.
     stored.fold(tally.progress(), |was, (node, _)| tally.ack(*node).unwrap_or(was))
         == Progress::Done

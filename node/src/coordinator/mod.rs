@@ -49,6 +49,7 @@ pub mod turn;
 mod unstored;
 mod update;
 pub mod wire;
+mod witnesses;
 pub mod worker;
 mod write;
 

@@ -236,6 +236,11 @@ impl Plan {
         seat.and_then(|seat| seat.writers.first().copied()).unwrap_or(owner)
     }
 
+    /// Whether a node counts for its slot though it may lack earlier writes.
+    pub fn is_rebuilding(&self, node: NodeId) -> bool {
+        self.seats().iter().any(|seat| seat.reader.is_none() && seat.writers.contains(&node))
+    }
+
     /// Whether a copy shares its slot with another, or counts alone.
     pub fn shares_slot(&self, owner: NodeId) -> bool {
         self.seats().iter().any(|seat| seat.writers.len() > 1 && seat.writers.contains(&owner))

@@ -25,6 +25,7 @@ use super::hedge::Figures;
 use super::plan::Plan;
 use super::request::{Acks, Durability};
 use super::seats::{LOOK, Seats};
+use super::witnesses::Witnesses;
 use super::worker::Coordinate;
 use crate::peer::{Refusal, Route};
 use crate::planted::{Bug, Planted};
@@ -87,7 +88,7 @@ pub(super) async fn go_on(
     let spread = async {
         let mut tally = plan.tally(asked.level)?;
         let seats = Seats::new(plan, asked.sloppy, true, &mut tally)?;
-        let counting = Counting::new(tally, seats);
+        let counting = Counting::new(tally, seats).of(&order, plan, asked);
         spread(this, plan.clone(), counting, (minted, Sent::All(answers)), asked).await
     };
     let first = spread.await.map_err(|error| error.after(1))?;
@@ -127,11 +128,33 @@ struct Counting {
     stored: BTreeSet<NodeId>,
     /// What those hold above it.
     above: Stored,
+    /// Whether it relies on being told that.
+    blind: bool,
+    witnesses: Witnesses,
 }
 
 impl Counting {
     fn new(tally: Tally, seats: Seats) -> Self {
-        Self { tally, seats, stored: BTreeSet::new(), above: None }
+        Self {
+            tally,
+            seats,
+            stored: BTreeSet::new(),
+            above: None,
+            blind: false,
+            witnesses: Witnesses::default(),
+        }
+    }
+
+    /// The same with the read quorum that a blind write needs.
+    fn of(self, order: &Order, plan: &Plan, asked: Asked) -> Self {
+        match order.over {
+            Some(_) => Self {
+                blind: true,
+                witnesses: Witnesses::new(plan, asked.level, asked.sloppy),
+                ..self
+            },
+            None => self,
+        }
     }
 
     /// The same write counted by a newer version of the entry. Who stored it is counted there too, if its
@@ -146,8 +169,14 @@ impl Counting {
         let seats = Seats::new(new, sloppy, true, &mut tally)?;
         let same = |node: &NodeId| old.tenure(*node).is_some_and(|t| new.tenure(*node) == Some(t));
         self.stored.retain(same);
+        if self.blind {
+            // A replica that answered before it was complete may be a reader by now: its next answer counts.
+            self.stored.retain(|node| old.readers().iter().any(|reader| reader.node == *node));
+            self.witnesses = Witnesses::new(new, level, sloppy);
+        }
         for owner in new.owners().iter().filter(|owner| self.stored.contains(&owner.node)) {
             tally.ack(owner.node)?;
+            self.witnesses.answered(owner.node, true);
         }
         Ok(Self { tally, seats, ..self })
     }
@@ -159,6 +188,7 @@ impl Counting {
             (one, other) => one.or(other),
         };
         self.stored.insert(node);
+        self.witnesses.answered(node, true);
         self.tally.ack(node).map(drop)
     }
 }
@@ -178,7 +208,7 @@ async fn round(
         let mut tally = plan.tally(level)?;
         let seats = Seats::new(&plan, sloppy, false, &mut tally)?;
         match mint(this, &plan, &order, durability, (&tally, deadline)).await? {
-            Ok(applied) => break (Counting::new(tally, seats), applied),
+            Ok(applied) => break (Counting::new(tally, seats).of(&order, &plan, asked), applied),
             Err(epoch) => plan = this.newer(&plan, epoch, deadline).await?,
         }
         // An owner that is none any more does not come to stand in for those that are.
@@ -332,11 +362,11 @@ async fn collect(
     let (mut failures, mut newer) = (Vec::new(), None::<u64>);
     let mut next_look = Instant::now() + LOOK;
     loop {
-        let Counting { tally, seats, .. } = counting;
+        let Counting { tally, seats, witnesses, .. } = counting;
         for node in seats.call(tally)? {
             call(node, &answers);
         }
-        match reached(tally, true) {
+        match reached(tally, true).and_then(|stored| Ok(stored && witnesses.suffice()?)) {
             Ok(true) => return Ok(None),
             Ok(false) => {}
             Err(error) => match views.overtook(by.partition, by.version, by.entry_hash) {
@@ -362,12 +392,16 @@ async fn collect(
             Some((node, Err(why))) => {
                 tally.fail(node)?;
                 seats.failed(node, &why);
+                witnesses.answered(node, false);
                 failures.push(why);
             }
-            None if Instant::now() >= deadline => return Err(RequestError::late(tally, true)),
+            None if Instant::now() >= deadline => {
+                return Err(RequestError::late(witnesses.awaited(tally), true));
+            }
             None => {
                 next_look = Instant::now() + LOOK;
                 seats.look(&views.load(), tally)?;
+                witnesses.give_up_suspects(&views.load());
             }
         }
     }
@@ -503,6 +537,30 @@ mod tests {
         assert_eq!(counting.tally.progress(), Progress::NeedMore, "the third began anew");
         counting.ack(owners[2], None).unwrap();
         assert_eq!(counting.tally.progress(), Progress::Done);
+    }
+
+    #[test]
+    fn a_blind_write_does_not_keep_the_answer_of_a_replica_that_was_incomplete() {
+        let mut before = document();
+        let owners: Vec<NodeId> = before.table[0].owners().map(|o| o.node).collect();
+        let next = before.members.keys().find(|node| !owners.contains(node)).copied().unwrap();
+        let mut after = before.child();
+        before.table[0].slots.get_mut("dc1").unwrap()[1].state =
+            SlotState::Copying(Successor { node: next, since: 1 });
+        after.table[0].slots.get_mut("dc1").unwrap()[1].owner = next;
+        let (old, new) = (plan(&before, owners[0]), plan(&after, owners[0]));
+        for (blind, expected) in [(false, Progress::Done), (true, Progress::NeedMore)] {
+            let mut counting = Counting {
+                blind,
+                ..Counting::new(old.tally(Level::Quorum).unwrap(), Seats::strict())
+            };
+            counting.ack(owners[0], None).unwrap();
+            counting.ack(next, None).unwrap();
+            assert_eq!(
+                counting.under(&old, &new, (Level::Quorum, false)).unwrap().tally.progress(),
+                expected
+            );
+        }
     }
 
     #[tokio::test(start_paused = true)]

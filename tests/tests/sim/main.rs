@@ -32,6 +32,7 @@ mod redis;
 mod relocate;
 mod rows;
 mod siblings;
+mod slow_clock;
 mod standins;
 mod trees;
 mod twins;

@@ -44,7 +44,7 @@ fn one_replica_counted_twice_is_found() {
 }
 
 /// What a host answers to one command.
-async fn said(client: &RedisClient, host: usize, words: &str) -> Reply {
+pub async fn said(client: &RedisClient, host: usize, words: &str) -> Reply {
     let words = words.split(' ').map(|word| Bytes::from(word.to_string())).collect();
     client.ask(&format!("n{host}:6379"), &[words]).await.expect("an answer").remove(0)
 }

@@ -19,6 +19,7 @@
 //! - There are four rounds at most. The writes that were acknowledged before the first one are known to a majority,
 //!   and the second round is above all that the majority named. What outranks a later round was written at the same
 //!   time and may win. This needs W above N/2 and no stand-in that never heard of the earlier write.
+//! - That majority must be one of readers: a replica that is being rebuilt stores the write and knows no earlier one.
 //! - A round can be read before the next one is made, and the next one covers what was written over it meanwhile. So a
 //!   value may show twice. A first round that only reads would prevent that, and cost every write one more round trip.
 //! - If a round fails after an earlier one was stored, the outcome is `unknown`, never `not applied`.
@@ -99,13 +100,13 @@ impl SiblingSet {
 
     /// What a replica answers after merging `delta`: the siblings that stand above the delta's own,
     /// uncovered by it. Of a write that is none of a whole value nothing is said. The coordinator hears the stamp, adds the dots to what its write covers and
-    /// writes again. `None`: a read here shows the written one, or did until another write took its place.
+    /// writes again. `None`: nothing here stands above it.
+    ///
+    /// That holds for a write that is covered already, too. What covers it may come from the same slow clock and never be
+    /// acknowledged, and then an earlier value would stay above both.
     pub fn outranks(&self, delta: &SiblingSet) -> Option<Outranked> {
         let whole = delta.siblings().iter().filter(|(_, one)| !one.payload.is_typed());
         let (&written, own) = whole.max_by_key(|(dot, one)| (one.stamp, **dot))?;
-        if !self.siblings().contains_key(&written) {
-            return None;
-        }
         if self.has_parts() && self.leaves_parts(delta.context()) {
             return Some(Outranked { dots: Vec::new(), stamp: own.stamp });
         }
@@ -164,10 +165,10 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_was_replaced_does_not_come_back_when_it_arrives_once_more() {
+    fn a_write_that_is_covered_already_is_told_of_the_earlier_value_above_it() {
         let old = write(&[], 1, 10);
-        let held = SiblingSet::new().merge(&old).merge(&write(&[1], 2, 20));
-        assert_eq!(held.merge(&old).outranks(&old), None);
+        let held = write(&[], 3, 90).merge(&write(&[1], 2, 20));
+        assert_eq!(held.merge(&old).outranks(&old).unwrap().dots, [dot(3), dot(2)]);
     }
 
     #[test]
