@@ -46,7 +46,7 @@ impl Begun {
         for Named { name, manifest } in self.resumed {
             let dead_ms = manifest.saved_ms + retention::STALE_MS;
             if catalog::load(place, UNFINISHED, &name).await? == Some(Ok(manifest)) {
-                retention::remove(place, UNFINISHED, &name, dead_ms).await?;
+                retention::remove(place, UNFINISHED, &name, Some(dead_ms)).await?;
             }
         }
         Ok(())
@@ -67,6 +67,7 @@ pub fn new_manifest(arguments: &Create, cluster: BucketList) -> Manifest {
         run: arguments.run.clone(),
         started_ms: now_ms,
         saved_ms: now_ms,
+        keep_until_ms: None,
         only,
         parts: 1,
         defaults: cluster.defaults,
@@ -189,6 +190,7 @@ mod tests {
             run: run.map(str::to_owned),
             started_ms,
             saved_ms: started_ms,
+            keep_until_ms: None,
             only: Vec::new(),
             parts: 1,
             defaults: Default::default(),

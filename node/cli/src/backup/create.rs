@@ -84,7 +84,7 @@ pub async fn write(
     if outcome.is_err() {
         let leave = async {
             match manifest.pieces.is_empty() {
-                true => retention::remove(place, UNFINISHED, &name, 0).await,
+                true => retention::remove(place, UNFINISHED, &name, None).await,
                 false => save(place, &mut manifest).await.map(drop),
             }
         };
@@ -187,7 +187,7 @@ async fn prune(
             ));
         }
         for name in retention::expired(&all.good, made, keep as usize) {
-            retention::remove(place, BACKUPS, &name, 0).await?;
+            retention::remove(place, BACKUPS, &name, None).await?;
             report.removed.get_or_insert_default().push(name);
         }
     }

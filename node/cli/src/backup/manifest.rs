@@ -3,7 +3,7 @@
 //! ```text
 //! backups/NAME.json             what a complete backup consists of; written last, so that without it there is none
 //! unfinished/NAME.json          the same of one that is being made, or was interrupted: what is done of it
-//! removed/NAME.json             the files of a removed backup, until they have been deleted
+//! removed/NAME.json             the same of a removed backup, until its files have been deleted
 //! data/NAME/PART-NUMBER.ndjson.gz   keys, one a line, as `kvasir export` writes them, each with its bucket
 //! ```
 //!
@@ -51,6 +51,9 @@ pub struct Manifest {
     pub started_ms: u64,
     /// When this was written.
     pub saved_ms: u64,
+    /// In `removed/`: its run may still be alive, so its files stay until then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_until_ms: Option<u64>,
     /// The buckets that were asked for; none: all.
     pub only: Vec<String>,
     /// Into how many equal parts the ring was cut.
@@ -241,6 +244,7 @@ mod tests {
             cluster: None,
             started_ms: 5,
             saved_ms: 6,
+            keep_until_ms: None,
             only: vec!["b".into()],
             parts: 1,
             defaults: BucketSettings::default(),

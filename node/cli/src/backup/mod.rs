@@ -252,7 +252,7 @@ async fn delete(arguments: &Delete) -> Result<Exit, Failure> {
         }
     }
     for (folder, name) in found {
-        retention::remove(&place, folder, name, 0).await?;
+        retention::remove(&place, folder, name, None).await?;
     }
     retention::sweep(&place, now_ms()).await?;
     output::say(&format!("removed {}", arguments.names.join(", ")))?;

@@ -1,15 +1,13 @@
 //! Which backups expire, and which files go with a removed backup.
 //!
 //! A file is deleted only with proof that a backup wrote it: the manifest of a removed backup names it, or it has the
-//! generated name of a data file of that very backup. The proof is stored in `removed/` before the manifest goes, so that
+//! generated name of a data file of that very backup. The manifest waits in `removed/` until its files are gone, so that
 //! an interrupted removal is finished later.
 //!
 //! A file stays while a manifest names it, and while any backup runs: a backup announces itself in `unfinished/` before it
 //! reads the manifests that it reuses, and withdraws that after its own manifest is there.
 
 use std::collections::BTreeSet;
-
-use serde::{Deserialize, Serialize};
 
 use super::catalog::{self, Catalog};
 use super::manifest::{
@@ -20,16 +18,6 @@ use crate::failure::Failure;
 
 /// An unfinished backup that has saved no progress for this long is dead.
 pub const STALE_MS: u64 = 12 * 3_600_000;
-
-/// What is left of a removed backup.
-#[derive(Serialize, Deserialize)]
-struct Removed {
-    format: u32,
-    /// The files that its manifest named.
-    files: Vec<String>,
-    /// Nothing of it is deleted before this time.
-    not_before_ms: u64,
-}
 
 /// Whether an unfinished backup that was last saved then is dead.
 pub fn is_stale(saved_ms: u64, now_ms: u64) -> bool {
@@ -47,7 +35,7 @@ pub fn expired(all: &[Named], made: &Manifest, keep: usize) -> Vec<String> {
     names
 }
 
-/// Removes a manifest. From `not_before_ms` on, [`sweep`] deletes its files.
+/// Removes a manifest. [`sweep`] deletes its files, but not before `keep_until_ms`.
 ///
 /// # Errors
 /// The destination cannot be read or changed.
@@ -55,16 +43,22 @@ pub async fn remove(
     place: &Place,
     folder: &str,
     name: &str,
-    not_before_ms: u64,
+    keep_until_ms: Option<u64>,
 ) -> Result<(), Failure> {
     let Some(found) = catalog::load(place, folder, name).await? else { return Ok(()) };
-    let files = found.iter().flat_map(Manifest::files).map(|file| file.name.clone()).collect();
-    let removed = Removed { format: FORMAT, files, not_before_ms };
-    let generated = found.map_or_else(|_| name.to_owned(), |manifest| manifest.name());
-    if manifest::is_backup_name(&generated) {
-        place.put(&manifest::path(REMOVED, &generated), manifest::seal(&removed)).await?;
+    let path = manifest::path(folder, name);
+    let generated = found.as_ref().map_or_else(|_| name.to_owned(), Manifest::name);
+    if !manifest::is_backup_name(&generated) {
+        return place.delete(&path).await;
     }
-    place.delete(&manifest::path(folder, name)).await
+    let removed = manifest::path(REMOVED, &generated);
+    if found.is_ok() && keep_until_ms.is_none() {
+        // This needs no space: a full disk is a usual reason to remove a backup.
+        return place.rename(&path, &removed).await;
+    }
+    let record = Manifest { format: FORMAT, keep_until_ms, ..found.unwrap_or_default() };
+    place.put(&removed, manifest::seal(&record)).await?;
+    place.delete(&path).await
 }
 
 /// Deletes the files of removed backups that no other backup needs.
@@ -74,7 +68,7 @@ pub async fn remove(
 pub async fn sweep(place: &Place, now_ms: u64) -> Result<(), Failure> {
     for one in Catalog::load(place, UNFINISHED).await?.good {
         if is_stale(one.manifest.saved_ms, now_ms) {
-            remove(place, UNFINISHED, &one.name, 0).await?;
+            remove(place, UNFINISHED, &one.name, None).await?;
         }
     }
     let mut removed = catalog::names(place, REMOVED).await?;
@@ -89,12 +83,16 @@ pub async fn sweep(place: &Place, now_ms: u64) -> Result<(), Failure> {
     for name in removed.iter().filter(|name| backups.good.iter().all(|one| one.name != **name)) {
         let path = manifest::path(REMOVED, name);
         let record =
-            place.get(&path).await?.and_then(|text| manifest::unseal::<Removed>(&text).ok());
-        let Some(record) = record.filter(|record| record.not_before_ms <= now_ms) else { continue };
+            place.get(&path).await?.and_then(|text| manifest::unseal::<Manifest>(&text).ok());
+        let Some(record) = record.filter(|record| record.keep_until_ms <= Some(now_ms)) else {
+            continue;
+        };
         // A killed run has written files that its manifest does not name yet.
         let own = place.list(&format!("{DATA}/{name}")).await?.into_iter().map(|file| file.name);
-        for file in own.chain(record.files).collect::<BTreeSet<_>>() {
-            let writer = manifest::writer_of(file.strip_suffix(PARTIAL).unwrap_or(&file));
+        for file in own.chain(record.files().map(|file| file.name.clone())).collect::<BTreeSet<_>>()
+        {
+            let writer =
+                manifest::writer_of(file.split_once(PARTIAL).map_or(&file, |(name, _)| name));
             if writer.is_some_and(|writer| !is_damaged(writer)) && !needed.contains(&file) {
                 place.delete(&file).await?;
             }
@@ -172,13 +170,13 @@ mod tests {
             sweep(&place, now_ms).await.unwrap();
             (0..files.len()).filter(|at| dir.path().join(&files[*at]).exists()).collect::<Vec<_>>()
         };
-        remove(&place, BACKUPS, &name(1), 0).await.unwrap();
+        remove(&place, BACKUPS, &name(1), None).await.unwrap();
         assert_eq!(left(9).await.len(), 6, "a backup is running");
         assert_eq!(left(STALE_MS + 4).await, [1, 2, 4, 5]);
         put(BACKUPS, Manifest { format: FORMAT + 1, ..backup(5, &[]) }).await;
-        remove(&place, BACKUPS, &name(2), 100).await.unwrap();
+        remove(&place, BACKUPS, &name(2), Some(100)).await.unwrap();
         assert_eq!(left(100).await.len(), 4, "a later version may need them");
-        remove(&place, BACKUPS, &name(5), 0).await.unwrap();
+        remove(&place, BACKUPS, &name(5), None).await.unwrap();
         assert_eq!(left(99).await.len(), 4);
         assert_eq!(left(100).await, [4, 5], "nothing proves that these two are ours");
         assert!(place.list(REMOVED).await.unwrap().is_empty());

@@ -2,16 +2,17 @@
 //!
 //! A file is written under another name, synced, and only then given its own, so that none is ever there by half.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
 use super::{Entry, PARTIAL};
+use crate::backup::manifest::REMOVED;
 use crate::failure::Failure;
-use crate::state_file::{PRIVATE, beside};
+use crate::state_file::beside;
 
 /// A folder that is there.
 #[derive(Debug, Clone)]
@@ -24,7 +25,8 @@ impl Folder {
     /// There is none.
     pub fn open(path: &Path, make: bool) -> Result<Self, Failure> {
         if make {
-            folders(path).map_err(|error| failed(path, "made", &error))?;
+            // With the folder for removed backups, for which a full disk would have no room.
+            folders(&path.join(REMOVED)).map_err(|error| failed(path, "made", &error))?;
         }
         match fs::metadata(path) {
             Ok(found) if found.is_dir() => Ok(Self(path.to_owned())),
@@ -78,6 +80,20 @@ impl Folder {
         .await
     }
 
+    pub async fn rename(&self, from: &str, to: &str) -> Result<(), Failure> {
+        let (old, new) = (self.0.join(from), self.0.join(to));
+        self.run(from, "moved", move || {
+            new.parent().map_or(Ok(()), folders)?;
+            match fs::rename(&old, new) {
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+                Err(error) => Err(error),
+                // The old name must not come back after a power loss, when what it named is gone.
+                Ok(()) => old.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all()),
+            }
+        })
+        .await
+    }
+
     pub async fn delete(&self, name: &str) -> Result<(), Failure> {
         let (root, path) = (self.0.clone(), self.0.join(name));
         self.run(name, "removed", move || {
@@ -109,12 +125,12 @@ impl Folder {
 fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let folder = path.parent().ok_or_else(|| io::Error::other("it has no folder"))?;
     folders(folder)?;
-    let new = beside(path, PARTIAL);
-    let mut file =
-        OpenOptions::new().create(true).truncate(true).write(true).mode(PRIVATE).open(&new)?;
+    // Two commands may write the same file at once.
+    let prefix = beside(path.file_name().unwrap_or_default().as_ref(), PARTIAL);
+    let mut file = tempfile::NamedTempFile::with_prefix_in(prefix, folder)?;
     file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&new, path)?;
+    file.as_file().sync_all()?;
+    file.persist(path)?;
     // The name is in the folder, which has to last as well.
     File::open(folder)?.sync_all()
 }
@@ -173,5 +189,18 @@ mod tests {
         assert_eq!(folder.list("other").await.unwrap(), []);
         let file = Folder::open(&path.join("data/2"), false).unwrap_err();
         assert!(file.message.contains("is a file"), "{file}");
+    }
+
+    #[tokio::test]
+    async fn several_commands_may_write_and_move_the_same_file_at_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = Folder::open(dir.path(), true).unwrap();
+        let commands = (0..16).map(async |_| {
+            folder.put("a/f", "x".into()).await?;
+            folder.rename("a/f", "b/f").await
+        });
+        futures_util::future::try_join_all(commands).await.unwrap();
+        assert_eq!(folder.list("a").await.unwrap(), []);
+        assert_eq!(folder.get("b/f").await.unwrap().as_deref(), Some(&b"x"[..]));
     }
 }

@@ -20,8 +20,8 @@ use bytes::Bytes;
 
 use crate::failure::Failure;
 
-/// Suffix of a file in a folder while it is being written.
-pub const PARTIAL: &str = ".new";
+/// Follows the name of a file in a folder while it is being written, before some random characters.
+pub const PARTIAL: &str = ".kvasir-partial-";
 
 /// A place, by what the user calls it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -119,6 +119,21 @@ impl Place {
         };
         files.sort();
         Ok(files)
+    }
+
+    /// Gives a file another name. One that is not there is no error.
+    ///
+    /// # Errors
+    /// It has one of the names, or both.
+    pub async fn rename(&self, from: &str, to: &str) -> Result<(), Failure> {
+        match self {
+            Self::Folder(folder) => folder.rename(from, to).await,
+            Self::S3(storage) => {
+                let Some(bytes) = storage.get(from).await? else { return Ok(()) };
+                storage.put(to, bytes).await?;
+                storage.delete(from).await
+            }
+        }
     }
 
     /// Removes a file. One that is not there is no error.

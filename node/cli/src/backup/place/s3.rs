@@ -50,14 +50,15 @@ impl Storage {
             return Ok(escaped);
         };
         // Versions before 0.7 percent-encoded the prefix. Where they left backups, the place stays there.
-        if typed.list(BACKUPS).await.is_ok_and(|files| !files.is_empty()) {
-            return Ok(typed);
+        for storage in [&typed, &escaped] {
+            match storage.list(BACKUPS).await {
+                Ok(files) if !files.is_empty() => return Ok(storage.clone()),
+                Err(failure) if failure.exit == Exit::Unavailable => return Err(failure),
+                // A policy may allow only one of the two.
+                _ => {}
+            }
         }
-        match escaped.list(BACKUPS).await {
-            Ok(files) if !files.is_empty() => Ok(escaped),
-            Err(failure) if failure.exit == Exit::Unavailable => Err(failure),
-            _ => Ok(typed),
-        }
+        Ok(typed)
     }
 
     fn over(builder: AmazonS3Builder, bucket: &str, prefix: &str) -> Result<Self, Failure> {
