@@ -18,6 +18,7 @@ mod harmless;
 pub mod import;
 pub mod ls;
 pub mod output;
+mod overwrite;
 pub mod pages;
 pub mod plugin;
 mod progress;

@@ -14,6 +14,7 @@ use hyper::header::{CONTENT_TYPE, ETAG, LAST_MODIFIED};
 use serde_json::json;
 
 use kvasir_core::limits::VALUE_HARD_MAX_BYTES;
+use kvasir_core::version::Token;
 
 use super::client::{Ask, Repeat, Reply};
 use super::failure::{Exit, Failure};
@@ -272,6 +273,7 @@ fn value_of(argument: Option<&str>) -> Result<Bytes, Failure> {
 }
 
 fn save(path: &Path, token: &str) -> Result<(), Failure> {
+    crate::overwrite::check("--context-to", path, |old| Token::is_well_formed(old.trim_ascii()))?;
     std::fs::write(path, token).map_err(|error| {
         Failure::error(
             format!("the token cannot be written to {}: {error}", path.display()),

@@ -127,3 +127,13 @@ fn backups_of_0_6_are_usable_and_never_expire() {
         [ $(kvasir export orders | wc -l) = 21 ]"#
     ));
 }
+
+#[test]
+fn output_files_replace_only_earlier_output() {
+    with_cluster("echo mine >notes
+        for command in 'backup create place --report' 'get orders a --context-to' 'ring simulate --nodes 3..4 --svg'; do
+          kvasir $command out; kvasir $command out; rm out
+          fails 'not overwritten' kvasir $command notes
+        done
+        grep -x mine notes");
+}

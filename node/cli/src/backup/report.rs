@@ -52,11 +52,16 @@ impl Report {
     /// Replaces the result of the previous run, so that a killed command never leaves a success behind.
     ///
     /// # Errors
-    /// The file cannot be written.
+    /// The file holds something else, or cannot be written.
     pub fn begin(&self, file: Option<&Path>) -> Result<(), Failure> {
         // A pipe or a terminal holds no previous result, and expects one report.
         let file = file.filter(|file| file.is_file() || !file.exists());
-        file.map_or(Ok(()), |file| self.write(file))
+        let Some(file) = file else { return Ok(()) };
+        crate::overwrite::check("--report", file, |text| {
+            serde_json::from_slice::<serde_json::Value>(text)
+                .is_ok_and(|old| old["complete"].is_boolean())
+        })?;
+        self.write(file)
     }
 
     /// Prints a warning, and keeps it for the report.

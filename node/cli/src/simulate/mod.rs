@@ -88,7 +88,10 @@ pub fn simulate(arguments: &Simulate) -> Result<Exit, Failure> {
         Failure::usage(reason, "start with at least as many nodes as there are copies")
     })?;
     if let Some(file) = &arguments.svg {
-        std::fs::write(file, plot::svg(&shape, &steps)).map_err(|error| {
+        let svg = plot::svg(&shape, &steps);
+        let opening_tag = svg.split('>').next().unwrap_or_default();
+        crate::overwrite::check("--svg", file, |old| old.starts_with(opening_tag.as_bytes()))?;
+        std::fs::write(file, svg).map_err(|error| {
             Failure::error(
                 format!("{} cannot be written: {error}", file.display()),
                 "name another file with --svg",

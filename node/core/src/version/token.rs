@@ -84,6 +84,13 @@ pub enum TokenError {
 pub struct Token;
 
 impl Token {
+    /// Whether a text has the form of a token, of whatever cluster and key.
+    pub fn is_well_formed(text: &[u8]) -> bool {
+        URL_SAFE_NO_PAD.decode(text).is_ok_and(|bytes| {
+            bytes.len() >= HEADER_BYTES + MAC_BYTES && [VERSION, ROWS_VERSION].contains(&bytes[0])
+        })
+    }
+
     /// The token for `context` under the key with this hash.
     ///
     /// # Errors
