@@ -133,13 +133,7 @@ pub fn open(
     drain: watch::Receiver<bool>,
 ) -> Result<(Arc<Shared>, ControlParts), StartError> {
     let (dir, access) = (&config.node.data_dir, access(&config.access)?);
-    // The name of the directory must survive too: an identity that vanishes with its directory is a
-    // node that never was.
-    let parent = dir.parent().unwrap_or(Path::new(""));
-    let made = world.disk.create_dir(dir).and_then(|()| world.disk.sync_dir(parent));
-    made.map_err(|error| StartError::Directory { path: dir.display().to_string(), error })?;
-    let files = SmallFiles::new(world.disk.clone(), world.maintenance.clone(), dir);
-    refuse_foreign_files(&files, &*world.disk, dir)?;
+    let files = data_directory(dir, world)?;
     identity::look_for_loss(&files, &*world.disk, &dir.join("store"))?;
     let secret = identity::cluster_secret(&files)?;
     let (repair, datacenter) = (&config.repair, &config.node.datacenter);
@@ -197,6 +191,18 @@ pub fn open(
     tracing::info!(node = %identity.node, boot = identity.boot, "the volume is open");
     let parts = ControlParts { acceptor, files, inbox, nonce, finding, tenures, handovers };
     Ok((Arc::new(shared), parts))
+}
+
+/// Creates the data directory, or checks the one that is there.
+fn data_directory(dir: &Path, world: &World) -> Result<SmallFiles, StartError> {
+    // The name of the directory must survive too: an identity that vanishes with its directory is a
+    // node that never was.
+    let parent = dir.parent().unwrap_or(Path::new(""));
+    let made = world.disk.create_dir(dir).and_then(|()| world.disk.sync_dir(parent));
+    made.map_err(|error| StartError::Directory { path: dir.display().to_string(), error })?;
+    let files = SmallFiles::new(world.disk.clone(), world.maintenance.clone(), dir);
+    refuse_foreign_files(&files, &*world.disk, dir)?;
+    Ok(files)
 }
 
 /// A first start must not take over a directory in which it would overwrite somebody's file.

@@ -176,6 +176,15 @@ pub struct Told {
     pub history: History,
 }
 
+/// What its history must hold to count at all.
+fn demand(story: &Story) -> Demand {
+    Demand {
+        operations: (story.chaos_ms / 1_000) as usize,
+        ok_percent: story.least_ok(),
+        settled_keys: story.keys as usize,
+    }
+}
+
 /// Runs a story to its end. Must be called inside [`super::run`].
 pub async fn tell(story: &Story) -> Told {
     let begun = Instant::now();
@@ -216,11 +225,7 @@ pub async fn tell(story: &Story) -> Told {
     let history = recorder.history();
     let report = judge(&Evidence {
         history: &history,
-        demand: Demand {
-            operations: (story.chaos_ms / 1_000) as usize,
-            ok_percent: story.least_ok(),
-            settled_keys: story.keys as usize,
-        },
+        demand: demand(story),
         strict: story.strict,
         last_write_wins: story.last_write_wins,
         acks: story.named(),
