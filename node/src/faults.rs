@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use kvasir_core::id::NodeId;
 
-use crate::config::orders::{DELAY_MAX_MS, Orders};
-use crate::seam::Fate;
+use crate::config::fault_injection::{DELAY_MAX_MS, Orders};
+use crate::world::Fate;
 
 /// The orders in force, shared by the threads of a node.
 #[derive(Debug, Clone, Default)]

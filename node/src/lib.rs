@@ -1,21 +1,21 @@
 //! The Kvasir node.
 
-pub mod answers;
+pub mod background;
+pub mod backpressure;
 pub mod cluster;
 pub mod coordinator;
 pub mod edge;
 pub mod faults;
 pub mod peer;
+pub mod peer_service;
 pub mod planted;
-pub mod pressure;
 pub mod remote;
 pub mod replica;
-pub mod seam;
 pub mod serve;
 pub mod shared;
 pub mod small_files;
 mod socket;
 pub mod tls;
-pub mod upkeep;
+pub mod world;
 
 pub use kvasir_config as config;

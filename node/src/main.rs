@@ -56,7 +56,7 @@ fn main() -> ExitCode {
         Word::Serve(arguments) => match arguments.load() {
             Ok(config) => {
                 let faults = faults::Faults::default();
-                serve::leash::attach(arguments.exit_with_stdin, faults.clone());
+                serve::parent_watch::attach(arguments.exit_with_stdin, faults.clone());
                 serve::run(config, faults, arguments.single_node)
             }
             Err(failure) => cli::finish(Err(failure)),

@@ -1,6 +1,6 @@
 //! Bugs planted on purpose: they prove that the checker of the simulation sees what it must see.
 //!
-//! A node carries one value of [`Planted`], handed down through [`crate::seam::World`]; it is none
+//! A node carries one value of [`Planted`], handed down through [`crate::world::World`]; it is none
 //! unless a test says otherwise. Invariant: [`Planted::bug`] and [`Planted::with_trees_alone`] are called below `tests/` only, which tidy
 //! holds, so production cannot set one. Each bug stands in the code as one `if` beside the line that it
 //! spoils.

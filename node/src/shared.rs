@@ -4,9 +4,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kvasir_core::handoff::Pace;
+use kvasir_core::hinted_handoff::Pace;
 use tokio::sync::watch;
 
+use crate::background::{ReclaimFigures, Repairs};
+use crate::backpressure::PressureStats;
 use crate::cluster::{ControlHandle, Identity};
 use crate::config::Config;
 use crate::coordinator::Figures;
@@ -14,10 +16,8 @@ use crate::edge::access::Access;
 use crate::edge::http::stats::HttpStats;
 use crate::edge::redis::stats::RedisStats;
 use crate::peer::{Me, PeerStats};
-use crate::pressure::PressureStats;
 use crate::replica::{Holder, Moving, Replica, StandIns, Views};
 use crate::tls::Tls;
-use crate::upkeep::{ReclaimFigures, Repairs};
 
 /// See the head of this file.
 pub struct Shared {

@@ -25,7 +25,7 @@ use kube::{Client, Resource, ResourceExt};
 use tracing::Instrument;
 
 use crate::crd::KVCluster;
-use crate::pass::{Operator, PassError};
+use crate::reconcile::{Operator, PassError};
 use crate::render::names;
 use crate::snapshot::Failure;
 

@@ -11,15 +11,15 @@
 //! `podTemplate`) are kept as they are given and judged by [`crate::render`] instead.
 
 mod backup;
+mod destination;
 mod objects;
-mod place;
 mod placement;
 mod pods;
 mod repair;
 mod restore;
 mod schedule;
 mod schema;
-mod secured;
+mod security;
 mod status;
 mod storage;
 
@@ -30,8 +30,8 @@ use kube::{CustomResource, CustomResourceExt, KubeSchema};
 use serde::{Deserialize, Serialize};
 
 pub use backup::{KVBackup, KVBackupSpec, KVBackupStatus, RunPhase};
+pub use destination::{Place, S3Place, VolumePlace};
 pub use objects::{ClientService, ObjectMetadata, ServiceType};
-pub use place::{Place, S3Place, VolumePlace};
 pub use placement::{
     DEFAULT_RACK, DatacenterFactor, Rack, RackStorage, Replication, Ring, Topology, USUAL_WEIGHT,
 };
@@ -44,7 +44,7 @@ pub use restore::{RestoreFrom, RestoreStatus};
 pub use schedule::{
     BackupFailure, BackupMade, KVBackupSchedule, KVBackupScheduleSpec, KVBackupScheduleStatus,
 };
-pub use secured::{AccessSpec, IssuerRef, TlsLevel, TlsLevels, TlsSpec, TlsState};
+pub use security::{AccessSpec, IssuerRef, TlsLevel, TlsLevels, TlsSpec, TlsState};
 pub use status::{
     KVClusterStatus, NodeState, NodeStatus, Operation, OperationStep, OperationType, RepairRecord,
     RingStatus, condition,

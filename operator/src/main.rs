@@ -14,7 +14,7 @@ use kvasir_operator::apply::Hands;
 use kvasir_operator::lease::Candidate;
 use kvasir_operator::metrics::Metrics;
 use kvasir_operator::node_admin::{NodeAdmin, OverTcp};
-use kvasir_operator::pass::Operator;
+use kvasir_operator::reconcile::Operator;
 use kvasir_operator::render::names;
 use kvasir_operator::snapshot::Surroundings;
 use kvasir_operator::{controller, server};

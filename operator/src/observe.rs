@@ -5,8 +5,8 @@
 //! another `KVCluster` of the same name is marked as not ours by UID.
 
 mod certificates;
-mod gone;
 pub mod jobs;
+mod lost_workers;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -81,7 +81,7 @@ pub async fn observe(
     let seen: Vec<PodSeen> = found.map(|pod| of_pod(&pod, now)).collect();
     let certificates = certificates::seen(eyes.client, &cluster).await?;
     let restore = jobs::restore(eyes.client, &cluster).await?;
-    let gone_workers = gone::workers(eyes.client, &cluster, &seen, &volumes).await?;
+    let gone_workers = lost_workers::workers(eyes.client, &cluster, &seen, &volumes).await?;
     let operation = asked_for(&cluster);
     let repairs = is_repair(&cluster);
     let asked = seen.into_iter().map(|pod| ask(eyes.nodes, pod, operation.as_deref(), repairs));

@@ -9,9 +9,9 @@ use rcgen::{
 
 use crate::DAYS;
 use crate::certificate::Certificate;
-use crate::holder::{Cluster, Holder};
+use crate::error::Refusal;
 use crate::key;
-use crate::refusal::Refusal;
+use crate::subject::{Cluster, Holder};
 
 /// How long before its issue a certificate begins: clocks of machines differ.
 const BEFORE: Duration = DAYS;

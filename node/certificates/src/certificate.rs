@@ -10,9 +10,9 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer;
 use x509_parser::time::ASN1Time;
 
-use crate::holder::Cluster;
+use crate::error::Refusal;
 use crate::key;
-use crate::refusal::Refusal;
+use crate::subject::Cluster;
 
 /// What a certificate says. Nothing of it is verified: that is up to whoever is shown it.
 #[derive(Debug, Clone, PartialEq, Eq)]

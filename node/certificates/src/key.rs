@@ -4,7 +4,7 @@ use rcgen::KeyPair;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 
-use crate::refusal::Refusal;
+use crate::error::Refusal;
 
 /// How PKCS#8 says what kind of key it holds: elliptic with a curve, or RSA.
 const P256: &[u8] = &[

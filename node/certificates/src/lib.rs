@@ -18,18 +18,18 @@
 
 mod authority;
 mod certificate;
-mod holder;
+mod error;
 mod key;
-mod refusal;
+mod subject;
 mod text;
 
 use std::time::Duration;
 
 pub use authority::{Authority, Issued};
 pub use certificate::{Certificate, date};
-pub use holder::{Cluster, Holder};
+pub use error::Refusal;
 pub use key::check_key;
-pub use refusal::Refusal;
+pub use subject::{Cluster, Holder};
 pub use text::pem_text;
 
 /// One day. Lifetimes are counted in days: `90 * DAYS`.

@@ -1,6 +1,6 @@
 //! PEM files as editors and other tools save them.
 
-use crate::refusal::Refusal;
+use crate::error::Refusal;
 
 /// The text of a PEM file in UTF-8 or UTF-16, without byte order marks: files that were concatenated may hold several.
 ///

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use kvasir_core::admin_api::Problem;
 use kvasir_core::admin_api::problem::code::UNKNOWN_ROUTE;
 
-use super::harmless::escaped;
+use super::sanitize::escaped;
 
 /// What to do where somebody else answers than was meant.
 const PORTS: &str = "check the address: client commands ask the HTTP port (--server), cluster \

@@ -12,7 +12,7 @@ use comfy_table::{CellAlignment, Table};
 use serde::Serialize;
 
 use super::failure::{Exit, Failure};
-use super::harmless::escaped;
+use super::sanitize::escaped;
 
 /// How a result is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -3,10 +3,10 @@
 //! Whether a request may be sent again depends on whether the node can have seen it, so each failure says that. How a
 //! node is reached is a [`Dial`].
 
-mod distrust;
 mod pinned;
-mod shown;
+mod server_certificate;
 mod tls;
+mod tls_error;
 
 use std::error::Error;
 use std::io;
@@ -23,9 +23,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
-pub use distrust::Distrust;
-pub use shown::shown_certificates;
+pub use server_certificate::shown_certificates;
 pub use tls::{Stream, Tls, Unusable, Wire};
+pub use tls_error::Distrust;
 
 /// How a node is reached.
 pub trait Dial {

@@ -20,8 +20,8 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName}
 use tokio_rustls::rustls::{ClientConfig, ConfigBuilder, Error, RootCertStore};
 use webpki_root_certs::TLS_SERVER_ROOT_CERTS;
 
-use crate::distrust::Distrust;
 use crate::pinned::Pinned;
+use crate::tls_error::Distrust;
 use crate::{Dial, Tcp};
 
 /// First byte of what a TLS server says that was asked in plain text. No HTTP answer begins so.

@@ -5,8 +5,8 @@
 //! agree on is not here: it stands in the cluster document.
 
 mod check;
+pub mod fault_injection;
 mod load;
-pub mod orders;
 mod security;
 mod units;
 mod users;

@@ -22,7 +22,7 @@ pub mod consensus;
 
 pub mod gossip;
 
-pub mod handoff;
+pub mod hinted_handoff;
 
 pub mod quorum;
 

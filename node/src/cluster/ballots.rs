@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use super::control::Control;
 use super::errors::ProposeError;
 use super::publish::publish;
-use super::{beginning, handovers, identity};
+use super::{cleanup, identity, tenure_start};
 use crate::peer::{Refusal, Reply, Request};
 use crate::replica::Formed;
 
@@ -54,7 +54,7 @@ pub(super) async fn restore(control: &Control) {
 
 /// Makes ready for a document that is stored as chosen. False: the node must stop.
 async fn prepare(control: &Control, document: &Sealed) -> bool {
-    beginning::prepare(control, document).await && handovers::note(control, document).await
+    tenure_start::prepare(control, document).await && cleanup::note(control, document).await
 }
 
 /// Uses and spreads a document that is stored as chosen.

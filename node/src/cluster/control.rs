@@ -15,15 +15,15 @@ use rand::rngs::SmallRng;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::finding::SetAside;
-use super::gathering::Gathering;
+use super::discovery::Gathering;
 use super::identity::Identity;
+use super::stale_data::SetAside;
 use super::tenures::Tenures;
 use super::unfit::Unfit;
 use crate::peer::{Me, Peers};
 use crate::replica::{Formed, Moving, Replica, StandIns, Views};
-use crate::seam::Net;
 use crate::small_files::SmallFileError;
+use crate::world::Net;
 
 /// How often a full disk is tried again.
 const FULL_PAUSE: Duration = Duration::from_secs(1);

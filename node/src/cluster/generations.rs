@@ -14,9 +14,9 @@ use kvasir_core::reclaim::{Next, Seen, next, rejoin};
 use tokio::time::Instant;
 
 use super::control::Control;
+use super::discard::set_aside;
 use super::identity::IdentityError;
 use super::publish::publish;
-use super::set_aside::set_aside;
 use crate::small_files::SmallFiles;
 
 /// Name of the small file: the generation as eight bytes.

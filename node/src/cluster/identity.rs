@@ -9,7 +9,7 @@ use kvasir_storage::{Disk, IoFailure, OpenError};
 use rand::Rng;
 use std::path::Path;
 
-use super::finding::{self, Finding};
+use super::stale_data::{self, Finding};
 use super::tenures::{self, Tenures};
 use crate::small_files::SmallFiles;
 
@@ -23,7 +23,7 @@ pub const HANDOVERS_FILE: &str = "handovers";
 pub const GENERATION_FILE: &str = "generation";
 /// All files that the control thread keeps in the data directory.
 pub const FILES: [&str; 6] =
-    [FILE, MARKS_FILE, HANDOVERS_FILE, GENERATION_FILE, finding::FILE, tenures::FILE];
+    [FILE, MARKS_FILE, HANDOVERS_FILE, GENERATION_FILE, stale_data::FILE, tenures::FILE];
 
 /// The identity of one run of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,7 +95,7 @@ pub fn cluster_secret(files: &SmallFiles) -> Result<Option<[u8; 32]>, IdentityEr
 /// # Errors
 /// The file is damaged or unreadable.
 pub fn found(files: &SmallFiles) -> Result<Option<Finding>, IdentityError> {
-    Ok(files.load(finding::FILE)?.map(|bytes| Finding::decode(&bytes)))
+    Ok(files.load(stale_data::FILE)?.map(|bytes| Finding::decode(&bytes)))
 }
 
 /// Which tenures the local data is noted to be of. Blocks: for the start of a node only.
@@ -142,7 +142,7 @@ pub fn look_for_loss(
         || holds(&store.join("tables"), &|_| true);
     if member && !kept {
         tracing::error!(reason = EMPTIED, "this node serves no data any more");
-        files.replace_now(finding::FILE, &Finding::new(EMPTIED, false).encode())?;
+        files.replace_now(stale_data::FILE, &Finding::new(EMPTIED, false).encode())?;
     }
     Ok(())
 }

@@ -3,26 +3,26 @@
 //! what it publishes from [`crate::replica::Views`].
 
 mod ballots;
-mod beginning;
 mod buckets;
 pub mod changes;
+mod cleanup;
 pub mod control;
+mod discard;
+pub mod discovery;
 mod driver;
 pub mod errors;
-pub mod finding;
 mod fitness;
-pub mod gathering;
 pub mod generations;
 mod gossip;
 mod handle;
-mod handovers;
 pub mod identity;
-mod marks;
 mod publish;
 mod rebuilds;
+mod rollback_marks;
 mod run;
 mod seeds;
-mod set_aside;
+pub mod stale_data;
+mod tenure_start;
 pub mod tenures;
 pub mod unfit;
 mod versions;

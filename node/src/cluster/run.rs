@@ -7,8 +7,8 @@ use bytes::Bytes;
 use super::control::Control;
 use super::handle::{Inbox, Question};
 use super::{
-    ballots, buckets, driver, fitness, generations, gossip, handovers, marks, publish, rebuilds,
-    seeds,
+    ballots, buckets, cleanup, driver, fitness, generations, gossip, publish, rebuilds,
+    rollback_marks, seeds,
 };
 use crate::peer::{Refusal, Reply, Request};
 
@@ -18,12 +18,12 @@ pub async fn run(control: Rc<Control>, mut inbox: Inbox) {
     publish::publish(&control);
     tokio::task::spawn_local(seeds::run(control.clone()));
     tokio::task::spawn_local(gossip::run(control.clone()));
-    tokio::task::spawn_local(marks::run(control.clone()));
+    tokio::task::spawn_local(rollback_marks::run(control.clone()));
     tokio::task::spawn_local(buckets::run(control.clone(), inbox.changes));
     tokio::task::spawn_local(generations::run(control.clone()));
     tokio::task::spawn_local(driver::run(control.clone()));
     tokio::task::spawn_local(rebuilds::run(control.clone()));
-    tokio::task::spawn_local(handovers::run(control.clone()));
+    tokio::task::spawn_local(cleanup::run(control.clone()));
     loop {
         tokio::select! {
             biased;

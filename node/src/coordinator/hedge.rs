@@ -1,5 +1,5 @@
 //! What one worker has learned of how fast the owners answer, and what it does with it: whom it asks
-//! first, when it asks one more, and how often it may (`kvasir_core::quorum::speed`).
+//! first, when it asks one more, and how often it may (`kvasir_core::quorum::hedging`).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

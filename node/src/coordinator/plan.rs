@@ -5,7 +5,7 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvasir_core::handoff::Bench;
+use kvasir_core::hinted_handoff::Bench;
 use kvasir_core::id::NodeId;
 use kvasir_core::list::name;
 use kvasir_core::quorum::{Level, LevelError, Tally};

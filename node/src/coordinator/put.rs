@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use kvasir_core::ring::Mode;
-use kvasir_core::version::{Life, Payload, Stamp, whole};
+use kvasir_core::version::{Life, Payload, Stamp, collection};
 
 use super::error::{RequestError, needs_0_3};
 use super::over;
@@ -19,7 +19,7 @@ fn writes(this: &Coordinate, plan: &Plan, request: &PutRequest) -> Result<Writes
     let life = request.life.or(plan.settings.ttl.map(|s| Life::Lasts(s.saturating_mul(1_000))));
     let life = life.filter(|life| *life != Life::UNLIMITED);
     let (bytes, content_type) = (request.value.clone(), request.content_type.clone());
-    if content_type.as_deref() != Some(whole::MEDIA_TYPE) {
+    if content_type.as_deref() != Some(collection::MEDIA_TYPE) {
         return Ok(Writes::One(Payload::Value { bytes, content_type }, life));
     }
     let refused = |reason: String| RequestError::BadValue { reason };
@@ -34,7 +34,7 @@ fn writes(this: &Coordinate, plan: &Plan, request: &PutRequest) -> Result<Writes
         return Err(refused(needs_0_3("a hash or a set", older)));
     }
     let ends_ms = life.map(|life| life.end_ms(Stamp::from_millis(this.replica.key_now_ms())));
-    let leaves = whole::read(&bytes, ends_ms).map_err(|error| refused(error.to_string()))?;
+    let leaves = collection::read(&bytes, ends_ms).map_err(|error| refused(error.to_string()))?;
     Ok(Writes::Change { leaves, counts: Vec::new(), above: Stamp::default() })
 }
 

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kvasir_core::handoff::Bench;
+use kvasir_core::hinted_handoff::Bench;
 use kvasir_core::id::NodeId;
 use kvasir_core::quorum::{LevelError, Progress, Tally};
 use kvasir_core::ring::Owner;

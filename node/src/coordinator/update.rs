@@ -1,4 +1,4 @@
-//! Steps on one key: read a quorum, run them on what it holds, write what they leave ([`kvasir_core::version::keyed`]).
+//! Steps on one key: read a quorum, run them on what it holds, write what they leave ([`kvasir_core::version::redis_commands`]).
 
 use std::rc::Rc;
 

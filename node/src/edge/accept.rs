@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use crate::edge::http::server::Accept;
 use crate::remote::Remote;
-use crate::seam::{BoxedStream, Listener};
+use crate::world::{BoxedStream, Listener};
 
 /// A listener of the seam.
 pub struct Accepting(pub Box<dyn Listener>);

@@ -7,14 +7,14 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use crate::backpressure::{Share, Shares, Work};
 use crate::config::Config;
+use crate::edge::http::framing::HEAD_MAX_BYTES;
 use crate::edge::http::limits::HttpLimits;
-use crate::edge::http::open::LEAVING_MAX;
-use crate::edge::http::screen::HEAD_MAX_BYTES;
+use crate::edge::http::open_connections::LEAVING_MAX;
 use crate::edge::http::server::REFUSALS_MAX;
 use crate::edge::redis;
 use crate::peer::{Class, ListenerLimits, PoolLimits};
-use crate::pressure::{Share, Shares, Work};
 
 /// Descriptors that a process has for other things than client connections, peers and tables: the admin
 /// port, logs, small files, runtimes.

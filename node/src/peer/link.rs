@@ -19,13 +19,13 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::frame::{Class, Frame, FrameKind};
-use super::hello::{Goodbye, HELLO_MAX_BYTES, Hello, Me};
+use super::handshake::{Goodbye, HELLO_MAX_BYTES, Hello, Me};
 use super::message::Reply;
 use super::outbox::{Outbox, Wire};
 use super::reader::{FrameReader, ReadEnd};
 use super::shared::{CallError, Shared};
 use super::stats::{PeerStats, add};
-use crate::seam::BoxedStream;
+use crate::world::BoxedStream;
 
 /// A connection that ended sooner than this counts as a failure to connect.
 const SHORT_LIVED: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ pub(super) struct LinkKey {
     /// Where.
     pub address: String,
     pub class: Class,
-    /// What it was encrypted by: see [`crate::seam::Net::generation`].
+    /// What it was encrypted by: see [`crate::world::Net::generation`].
     pub generation: u64,
 }
 

@@ -1,7 +1,7 @@
 //! Accepts connections from other nodes, hands their requests to the node, sends back the answers.
 //!
 //! Bounds: connections, requests in work for each connection and, by kind, for the worker
-//! ([`crate::pressure`]), bytes of answers that a peer has not read (beyond them it is not read from any more,
+//! ([`crate::backpressure`]), bytes of answers that a peer has not read (beyond them it is not read from any more,
 //! and what is in work for it already is answered by a refusal unless its answer is short), time to the first
 //! whole frame, time inside a frame, time of silence. A request in excess is answered "overloaded", a notice in excess is
 //! dropped. A request whose deadline passed before its turn is not begun: nobody waits for it. A handler
@@ -21,16 +21,16 @@ use tokio::io::{AsyncWriteExt, WriteHalf, split};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::dedup::Repeats;
 use super::frame::{BODY_MAX_BYTES, Class, Frame, FrameKind, Header, Route};
-use super::hello::{Goodbye, HELLO_MAX_BYTES, Hello, Me};
+use super::handshake::{Goodbye, HELLO_MAX_BYTES, Hello, Me};
 use super::message::{Refusal, Reply, Request};
 use super::outbox::{Outbox, Parcel, Wire};
 use super::reader::{FrameReader, ReadEnd};
-use super::repeats::Repeats;
 use super::stats::{PeerStats, add};
-use crate::pressure::{Permit, Pressure, Share};
+use crate::backpressure::{Permit, Pressure, Share};
 use crate::remote::Remote;
-use crate::seam::{BoxedStream, Listener, Net};
+use crate::world::{BoxedStream, Listener, Net};
 
 /// Rest after an accept that failed, so that a process without file descriptors does not spin.
 const ACCEPT_REST: Duration = Duration::from_millis(50);

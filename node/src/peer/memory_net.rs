@@ -17,8 +17,8 @@ use tokio::io::duplex;
 use tokio::sync::mpsc;
 
 use crate::remote::Remote;
-use crate::seam::{BoxedStream, Fate, Listener, Net};
 use crate::tls::Port;
+use crate::world::{BoxedStream, Fate, Listener, Net};
 
 /// Bytes that one direction of a stream holds before its writer waits.
 const PIPE_BYTES: usize = 64 * 1024;

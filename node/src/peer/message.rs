@@ -16,10 +16,10 @@ use kvasir_core::ring::{Durability, Partition};
 use kvasir_core::version::{Dot, Outranked, Stamp};
 use serde::{Deserialize, Serialize};
 
+use super::batch::{Many, Offer};
 use super::body::{BodyError, bounded, decode, encode};
 use super::frame::Class;
-use super::many::{Many, Offer};
-use crate::pressure::Work;
+use crate::backpressure::Work;
 
 /// Something asked of another node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -580,7 +580,7 @@ impl Relay {
 
 #[cfg(test)]
 mod tests {
-    use super::super::many::MANY_MAX;
+    use super::super::batch::MANY_MAX;
     use super::*;
     use proptest::prelude::*;
 

@@ -23,8 +23,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::frame::{self, HEADER_BYTES, Header};
 use super::stats::{PeerStats, add};
-use crate::pressure::Unread;
-use crate::seam::{Fate, Net};
+use crate::backpressure::Unread;
+use crate::world::{Fate, Net};
 
 /// A write takes no further parcel once it has this many bytes.
 const WRITE_BYTES: usize = 256 * 1024;

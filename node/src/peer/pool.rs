@@ -17,13 +17,13 @@ use kvasir_core::id::{ClusterId, NodeId};
 use tokio::time::{Instant, timeout_at};
 
 use super::frame::{BODY_MAX_BYTES, Class, FrameKind, Header, Route};
-use super::hello::Me;
+use super::handshake::Me;
 use super::link::{Answer, Link, LinkKey, Waiting};
 use super::message::{Reply, Request};
 use super::outbox::Parcel;
 use super::shared::{CallError, PoolLimits, Shared};
 use super::stats::{PeerStats, add};
-use crate::seam::Net;
+use crate::world::Net;
 
 /// Links that are remembered before those out of use are forgotten.
 const LINKS_MAX: usize = 1024;

@@ -8,9 +8,9 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::hello::{Goodbye, Me};
+use super::handshake::{Goodbye, Me};
 use super::stats::PeerStats;
-use crate::seam::Net;
+use crate::world::Net;
 
 /// Bounds and times of a pool.
 #[derive(Debug, Clone)]

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::collections::BTreeSet;
 
 use super::frame::FrameError;
-use super::hello::Goodbye;
+use super::handshake::Goodbye;
 
 /// Complaints that are remembered so that each is logged once.
 const COMPLAINTS_MAX: usize = 1024;

@@ -12,7 +12,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::error::LocalError;
 use super::local::Replica;
-use super::trees::scan;
+use super::merkle_tree::scan;
 
 /// Keys and bytes of values read at a time.
 const PIECE: (usize, usize) = (512, 1 << 20);

@@ -15,14 +15,14 @@ use kvasir_core::version::{
 };
 use kvasir_storage::{Applied, Change, ReadError, Store, TableKey, Ticket, WriteError};
 
+use super::disk_space::Room;
 use super::error::LocalError;
 use super::generation::Generation;
 use super::hashing::Hashing;
-use super::leaving::Leaving;
-use super::room::Room;
-use super::trees::Trees;
+use super::merkle_tree::Trees;
+use super::pending_erase::Leaving;
 use crate::planted::{Bug, Planted};
-use crate::seam::Clock;
+use crate::world::Clock;
 
 /// Bytes of values up to which clients may add siblings to one key, so that a set always travels whole.
 const SET_MAX_BYTES: usize = VALUE_HARD_MAX_BYTES;

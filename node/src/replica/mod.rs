@@ -8,30 +8,30 @@
 //! newest document and the member list arrive here as a [`view::View`]).
 
 pub mod compare;
+pub mod disk_space;
 mod error;
 pub mod generation;
 mod hashing;
-pub mod holder;
-mod leaving;
+pub mod hint_store;
+pub mod hint_usage;
 pub mod local;
-pub mod move_tally;
+mod merkle_leaves;
+pub mod merkle_tree;
+pub mod move_stats;
 pub mod moving;
-pub mod room;
+mod pending_erase;
+pub mod reclaim;
 pub mod scan;
-pub mod shelves;
-pub mod standins;
-mod tree_leaves;
-pub mod trees;
 pub mod view;
 
 pub use error::LocalError;
 pub use generation::Generation;
 pub use hashing::Hashing;
-pub use holder::Holder;
+pub use hint_store::StandIns;
+pub use hint_usage::{Shelf, Shelves};
 pub use local::{Minted, Order, Replica, Writes};
-pub use move_tally::MoveFigures;
+pub use merkle_tree::{LookError, Trees};
+pub use move_stats::MoveFigures;
 pub use moving::Moving;
-pub use shelves::{Shelf, Shelves};
-pub use standins::StandIns;
-pub use trees::{LookError, Trees};
+pub use reclaim::Holder;
 pub use view::{Duty, Formed, Member, OtherVersion, Pass, View, Views};

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::error::LocalError;
 use super::local::Replica;
-use super::move_tally::Tally;
+use super::move_stats::Tally;
 use super::view::{View, Views};
 
 /// Most entries of a piece.

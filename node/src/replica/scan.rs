@@ -15,7 +15,7 @@ use kvasir_storage::{Store, TableKey};
 use tokio::time::Instant;
 
 use super::error::LocalError;
-use super::standins::unstamped;
+use super::hint_store::unstamped;
 
 /// Entries of one look into the store, and their bytes: what is in memory is answered without a reader.
 const LOOK: (usize, usize) = (128, 64 << 10);

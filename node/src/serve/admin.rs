@@ -21,9 +21,9 @@ use crate::edge::admin::Admin;
 use crate::edge::admin::node::Backend;
 use crate::edge::http::server::Server;
 use crate::edge::http::stats::HttpStats;
-use crate::seam::World;
 use crate::shared::Shared;
 use crate::tls;
+use crate::world::World;
 
 /// Longest token file that is read, in bytes.
 const TOKEN_MAX_BYTES: u64 = 4_096;

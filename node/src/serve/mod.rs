@@ -7,14 +7,14 @@
 
 pub mod access_file;
 pub mod admin;
+mod dns;
 mod first_start;
-pub mod leash;
 pub mod logging;
 mod memory;
-mod names;
 pub mod net;
 pub mod node;
 mod packing;
+pub mod parent_watch;
 mod tls;
 
 use std::process::ExitCode;
@@ -34,13 +34,13 @@ use tokio::task::{JoinHandle, LocalSet};
 use crate::cluster::IdentityError;
 use crate::config::Config;
 use crate::edge::bounds::{self, READERS};
-use crate::edge::http::lending::Lending;
+use crate::edge::http::connection_migration::Lending;
 use crate::faults::Faults;
 use crate::planted::Planted;
-use crate::seam::{BoxedStream, World};
 use crate::shared::Shared;
 use crate::tls::Tls;
-use names::Names;
+use crate::world::{BoxedStream, World};
+use dns::Names;
 use net::{SystemClock, TcpNet};
 use node::{ControlParts, StartError, Worker};
 pub use tls::check as check_tls;

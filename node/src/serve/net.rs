@@ -18,13 +18,13 @@ use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::time::timeout;
 
-use super::names::Names;
+use super::dns::Names;
 use super::node::StartError;
 use crate::config::TlsLevel;
 use crate::faults::Faults;
 use crate::remote::Remote;
-use crate::seam::{BoxedStream, Clock, Fate, Listener, Net};
 use crate::tls::{Accepted, Port, Tls};
+use crate::world::{BoxedStream, Clock, Fate, Listener, Net};
 
 /// Connections that may wait to be accepted.
 const BACKLOG: i32 = 1024;

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use kvasir_core::gossip::{Addresses, Gossip, GossipConfig, Labels, Me as GossipMe};
-use kvasir_core::handoff::{Cap, Pace};
+use kvasir_core::hinted_handoff::{Cap, Pace};
 use kvasir_core::merkle::Schedule;
 use kvasir_core::ring::Handovers;
 use kvasir_core::version::Minter;
@@ -21,10 +21,13 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
 use super::{access_file, packing};
-use crate::answers::Handler;
+use crate::background::{
+    AntiEntropy, Copying, HandingBack, Reclaiming, Repairs, TreeScrub, streaming,
+};
+use crate::backpressure::Pressure;
 use crate::cluster::Inbox;
-use crate::cluster::finding::{Finding, SetAside};
-use crate::cluster::gathering::Gathering;
+use crate::cluster::discovery::Gathering;
+use crate::cluster::stale_data::{Finding, SetAside};
 use crate::cluster::tenures::Tenures;
 use crate::cluster::{Control, ControlHandle, IdentityError, generations, identity};
 use crate::config::{AccessConfig, Config, ConfigError};
@@ -35,19 +38,18 @@ use crate::edge::access::failures::Port as Of;
 use crate::edge::admin::node::report;
 use crate::edge::bounds::{self, TooFewFiles};
 use crate::edge::http::api::Api;
-use crate::edge::http::lending::Lending;
+use crate::edge::http::connection_migration::Lending;
 use crate::edge::http::server::Server;
-use crate::edge::redis::{self, gather::Gather, info::About, run::Port};
+use crate::edge::redis::{self, batching::Gather, info::About, run::Port};
 use crate::edge::settings::Settings;
 use crate::peer::{Hello, Me, PeerListener, Peers};
+use crate::peer_service::Handler;
 use crate::planted::Bug;
-use crate::pressure::Pressure;
 use crate::replica::{Holder, Moving, Replica, StandIns, Trees, View, Views};
-use crate::seam::{BoxedStream, World};
 use crate::shared::Shared;
 use crate::small_files::SmallFiles;
 use crate::tls::{self, TlsError};
-use crate::upkeep::{AntiEntropy, Copying, HandingBack, Reclaiming, Repairs, TreeScrub, copying};
+use crate::world::{BoxedStream, World};
 
 /// What only the control thread needs.
 pub struct ControlParts {
@@ -215,7 +217,7 @@ fn refuse_foreign_files(files: &SmallFiles, disk: &dyn Disk, dir: &Path) -> Resu
         return Ok(());
     }
     let is_needed =
-        |name: &str| [FAILURES, copying::FILE].contains(&name) || identity::FILES.contains(&name);
+        |name: &str| [FAILURES, streaming::FILE].contains(&name) || identity::FILES.contains(&name);
     match names(dir).iter().find(|name| is_needed(name.trim_end_matches(TEMPORARY_SUFFIX))) {
         Some(name) => Err(StartError::Foreign(dir.join(name).display().to_string())),
         None => Ok(()),
@@ -241,7 +243,7 @@ fn failures(files: &SmallFiles) -> u64 {
 
 /// What an earlier start stored of copies on their way; where it cannot be read, they begin anew.
 fn moving(config: &Config, files: &SmallFiles) -> Arc<Moving> {
-    let cursors = files.load(copying::FILE).ok().flatten();
+    let cursors = files.load(streaming::FILE).ok().flatten();
     Arc::new(Moving::new(config.moves.rate.0, cursors.as_deref()))
 }
 
@@ -373,9 +375,9 @@ pub fn labels(config: &Config) -> Labels {
 
 /// One worker: its client and peer listeners, its connections, its coordinator.
 pub struct Worker {
-    http: Box<dyn crate::seam::Listener>,
-    redis: Option<Box<dyn crate::seam::Listener>>,
-    peer: Box<dyn crate::seam::Listener>,
+    http: Box<dyn crate::world::Listener>,
+    redis: Option<Box<dyn crate::world::Listener>>,
+    peer: Box<dyn crate::world::Listener>,
     lending: Option<Lending<BoxedStream>>,
     shared: Arc<Shared>,
     world: World,

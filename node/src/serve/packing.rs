@@ -6,17 +6,18 @@ use std::time::Duration;
 
 use crate::config::Config;
 use crate::edge::bounds;
-use crate::edge::http::lending::{self, Detached, Lending};
-use crate::seam::BoxedStream;
+use crate::edge::http::connection_migration::{self, Detached, Lending};
 use crate::socket::Socket;
 use crate::tls::Accepted;
+use crate::world::BoxedStream;
 
 /// One for each worker, or none where connections stay with the worker that accepted them.
 pub fn lendings(config: &Config, workers: usize) -> Vec<Lending<BoxedStream>> {
     if !config.workers.pack || workers == 1 {
         return Vec::new();
     }
-    let seats = lending::seats(&bounds::http(config), config.http.requests_max as usize);
+    let seats =
+        connection_migration::seats(&bounds::http(config), config.http.requests_max as usize);
     // The first worker mends replicas too: it is the last to become a host.
     Lending::among(workers, seats, detach).into_iter().rev().collect()
 }

@@ -7,8 +7,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use super::net::SystemClock;
 use super::node::StartError;
 use crate::config::{TlsConfig, TlsLevel};
-use crate::seam::Clock;
 use crate::tls::{PORTS, Tls};
+use crate::world::Clock;
 
 /// How often the folder is read again.
 const EVERY: Duration = Duration::from_secs(2);

@@ -5,8 +5,8 @@
 
 mod credentials;
 mod encrypted;
-mod figures;
 mod files;
+mod metrics;
 mod same_cluster;
 mod stream;
 
@@ -22,8 +22,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 pub use encrypted::Encrypted;
-pub use figures::{End, Figures, PORTS, Port};
 pub use files::TlsError;
+pub use metrics::{End, Figures, PORTS, Port};
 pub use stream::Accepted;
 
 use crate::config::{TlsConfig, TlsLevel};

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 
-use super::figures::{End, Port};
+use super::metrics::{End, Port};
 use super::{Encrypted, Tls, TlsLevel};
 use crate::remote::{Remote, Shown};
 use crate::socket::Socket;

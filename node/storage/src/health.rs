@@ -2,7 +2,7 @@
 //! closed. Reads never ask.
 
 use crate::error::{IoFailure, WriteError};
-use crate::guard::lock;
+use crate::locks::lock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, OnceLock};
 

@@ -10,10 +10,10 @@
 //! that its replica needs repair. Body: FORMAT.md.
 
 use crate::disk::Disk;
+use crate::envelope::{self, Kind, u32_at, u64_at};
 use crate::error::{Damage, IoFailure, OpenError};
 use crate::meta;
 use crate::options::LEVELS;
-use crate::sealed::{self, Kind, u32_at, u64_at};
 use crate::spans::{Span, Spans};
 use bytes::Bytes;
 use std::path::{Path, PathBuf};
@@ -79,7 +79,7 @@ pub(crate) fn write_sidecar(
     id: u64,
     state: &[u8],
 ) -> Result<(), IoFailure> {
-    meta::write_new(disk, &sidecar_path(tables, id), &sealed::seal(&SIDECAR, id, state))
+    meta::write_new(disk, &sidecar_path(tables, id), &envelope::seal(&SIDECAR, id, state))
 }
 
 /// Reads an observer's state.
@@ -91,7 +91,7 @@ pub(crate) fn read_sidecar(disk: &dyn Disk, tables: &Path, id: u64) -> Result<Ve
         detail: "missing, though the manifest names it".into(),
     };
     let bytes = meta::read_whole(disk, &path)?.ok_or_else(missing)?;
-    Ok(sealed::open(&path, &SIDECAR, id, &bytes)?.to_vec())
+    Ok(envelope::open(&path, &SIDECAR, id, &bytes)?.to_vec())
 }
 
 impl Manifest {
@@ -99,7 +99,7 @@ impl Manifest {
     pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, OpenError> {
         let path = dir.join(FILE);
         let Some(bytes) = meta::read_whole(disk, &path)? else { return Ok(None) };
-        let body = sealed::open(&path, &MANIFEST, 0, &bytes)?;
+        let body = envelope::open(&path, &MANIFEST, 0, &bytes)?;
         let damaged = || Damage {
             path: path.clone(),
             offset: 0,
@@ -114,7 +114,7 @@ impl Manifest {
 
     /// Makes this the manifest of a directory. Errors as [`meta::replace`].
     pub(crate) fn store(&self, disk: &dyn Disk, dir: &Path) -> Result<(), IoFailure> {
-        let sealed = sealed::seal(&MANIFEST, 0, &self.encode());
+        let sealed = envelope::seal(&MANIFEST, 0, &self.encode());
         meta::replace_file(disk, &dir.join(FILE), &sealed)
     }
 

@@ -4,8 +4,8 @@
 //! directory. The content is framed and checksummed, so that rot is found at load.
 
 use crate::disk::{Disk, PIECE_BYTES};
+use crate::envelope::{self, Kind};
 use crate::error::{IoFailure, OpenError};
-use crate::sealed::{self, Kind};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -18,13 +18,13 @@ pub const TEMPORARY_SUFFIX: &str = ".new";
 /// may still be there or the new one may be; [`IoFailure::is_full`] says that surely the old one is
 /// and that a retry may help, any other failure should stop the node.
 pub fn replace(disk: &dyn Disk, path: &Path, content: &[u8]) -> Result<(), IoFailure> {
-    replace_file(disk, path, &sealed::seal(&META, 0, content))
+    replace_file(disk, path, &envelope::seal(&META, 0, content))
 }
 
 /// The content last stored, `None` if the file was never written. Error: unreadable or damaged.
 pub fn load(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, OpenError> {
     match read_whole(disk, path)? {
-        Some(bytes) => Ok(Some(sealed::open(path, &META, 0, &bytes)?.to_vec())),
+        Some(bytes) => Ok(Some(envelope::open(path, &META, 0, &bytes)?.to_vec())),
         None => Ok(None),
     }
 }

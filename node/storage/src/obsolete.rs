@@ -6,7 +6,7 @@
 //! besides that a piece every [`INTERVAL_MS`]. What has no name is freed when the process ends, however it ends.
 
 use crate::disk::{Disk, PIECE_BYTES, Unlinked};
-use crate::guard::lock;
+use crate::locks::lock;
 use crate::stats::Count;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};

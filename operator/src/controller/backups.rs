@@ -19,7 +19,7 @@ use tracing::Instrument;
 
 use super::api;
 use crate::crd::{KVBackup, KVBackupSchedule};
-use crate::pass::{Operator, PassError};
+use crate::reconcile::{Operator, PassError};
 use crate::render::names;
 
 /// Pause after a failure.

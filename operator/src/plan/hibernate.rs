@@ -4,7 +4,7 @@
 use super::racks::RackPlan;
 use super::refusal::Refusal;
 use super::step::Step;
-use super::{shrinks, wanted};
+use super::{desired, shrinks};
 use crate::snapshot::{ObjectName, Snapshot};
 
 /// Does the spec want it to sleep? A node that has left, and whose pod is about to go, comes first: the other
@@ -17,7 +17,7 @@ pub fn wanted_now(seen: &Snapshot) -> bool {
 /// The objects as they should be, with no pods.
 pub fn steps(seen: &Snapshot, racks: &[RackPlan]) -> (Vec<Step>, Vec<Refusal>) {
     let stopped = racks.iter().map(|plan| RackPlan { nodes: 0, retired: false, ..plan.clone() });
-    let (steps, refusals) = wanted::upkeep(seen, &stopped.collect::<Vec<_>>());
+    let (steps, refusals) = desired::upkeep(seen, &stopped.collect::<Vec<_>>());
     let steps = steps.into_iter().map(|step| match step {
         Step::Apply(object) => stop(seen, object),
         other => other,

@@ -5,12 +5,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kvasir_core::admin_api::problem::code;
 
-use super::form::target;
+use super::bootstrap::target;
 use super::racks::{self, RackPlan};
 use super::refusal::Refusal;
 use super::step::Step;
 use super::view::View;
-use super::{form, leave, membership, rebalance, repair, replace, rollout, shrink};
+use super::{bootstrap, leave, membership, rebalance, repair, replace, rollout, shrink};
 use crate::crd::{Operation, OperationStep, OperationType};
 use crate::render;
 use crate::snapshot::{ObjectName, Snapshot};
@@ -211,7 +211,7 @@ fn one(seen: &Snapshot, view: &View, racks: &[RackPlan], operation: &Operation) 
         OperationType::Form if view.cluster_id.is_some() => Doing::Over,
         // Whatever an earlier request led to is found in the next answers: the nodes themselves
         // never form twice.
-        OperationType::Form => form::form(seen, view, racks).map_or(Doing::Over, Doing::Step),
+        OperationType::Form => bootstrap::form(seen, view, racks).map_or(Doing::Over, Doing::Step),
         OperationType::Join => membership::join(seen, view, racks, operation),
         OperationType::Replace => replace::go_on(view, operation),
         OperationType::Rebalance => rebalance::go_on(seen, view, operation),
@@ -273,7 +273,7 @@ fn change(
         if shrink.is_some() {
             return shrink;
         }
-        let formable = form::form(seen, view, racks);
+        let formable = bootstrap::form(seen, view, racks);
         let form = Operation { id: "form".to_owned(), ..blank(seen, OperationType::Form) };
         return pick(formable.map(|_| Some(form)));
     }

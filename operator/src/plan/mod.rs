@@ -2,19 +2,20 @@
 //!
 //! One pass: put the answers of the nodes together ([`view`]), judge whether anything may be done at
 //! all, go on with the operation in the journal or begin the one that is due ([`journal`]), and
-//! bring the objects around it to what they should be ([`wanted`]). The status that comes out holds
+//! bring the objects around it to what they should be ([`desired`]). The status that comes out holds
 //! the journal and is written before any step is taken.
 //!
 //! Rules that hold throughout: at most one operation; absence is never evidence; whatever takes
 //! something away names a UID; a pod goes only while every copy is up, or when it does not run.
 
 pub mod backup;
+pub mod bootstrap;
 pub mod certificates;
-pub mod form;
-pub mod gone;
+pub mod desired;
 pub mod hibernate;
 pub mod journal;
 pub mod leave;
+pub mod lost_workers;
 pub mod membership;
 pub mod moves;
 pub mod racks;
@@ -27,10 +28,9 @@ pub mod rollout;
 pub mod shrink;
 pub mod status;
 pub mod step;
-pub mod unplaced;
+pub mod unschedulable;
 pub mod view;
 pub mod volumes;
-pub mod wanted;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -81,7 +81,7 @@ pub fn plan(seen: &Snapshot) -> Plan {
         act(seen, &view, &held, turn, &mut refusals)
     };
     steps.extend(restore::step(seen, &view, restored.as_ref(), sleeps).filter(|_| !stopped));
-    refusals.extend(unplaced::waiting(seen).filter(|_| !sleeps));
+    refusals.extend(unschedulable::waiting(seen).filter(|_| !sleeps));
     refusals.extend(volumes::growing(seen));
     let changing = steps.iter().any(|step| !step.asks_for_repair());
     let found = Findings { view: &view, operation, refusals: &refusals, restored, changing };
@@ -103,7 +103,7 @@ fn act(
 ) -> (Vec<Step>, Option<Operation>) {
     refusals.extend(turn.refusals);
     let racks = wished(seen, view, held, turn.operation.as_ref());
-    let (mut steps, taken) = wanted::upkeep(seen, &racks);
+    let (mut steps, taken) = desired::upkeep(seen, &racks);
     refusals.extend(taken);
     steps.extend(volumes::upkeep(seen));
     let shrinks = turn.steps.iter().any(|step| matches!(step, Step::Shrink { .. }));
@@ -113,7 +113,7 @@ fn act(
             .retain(|step| !matches!(step, Step::Apply(object) if object["kind"] == "StatefulSet"));
     }
     steps.extend(turn.steps);
-    steps.extend(gone::step(seen, view, turn.operation.as_ref()));
+    steps.extend(lost_workers::step(seen, view, turn.operation.as_ref()));
     (steps, turn.operation)
 }
 
@@ -177,7 +177,7 @@ fn unusable(seen: &Snapshot, view: &View) -> Vec<Refusal> {
                 wanted: spec.cluster_name.clone(),
             });
         }
-        let wanted = form::factors(spec);
+        let wanted = bootstrap::factors(spec);
         if cluster.replication != wanted {
             let words = |factors: &BTreeMap<String, u32>| {
                 let all: Vec<String> =
@@ -211,14 +211,14 @@ fn troubles(seen: &Snapshot, view: &View) -> Vec<Refusal> {
             claim: lost.pod.volume.clone(),
         });
     }
-    refusals.extend(gone::told(seen, view));
+    refusals.extend(lost_workers::told(seen, view));
     let status = seen.cluster.status.as_ref();
     let rows = status.map_or(&[][..], |status| &status.node_statuses);
     let mut down = Vec::new();
     for row in view.members().filter(|row| !row.liveness.is_up()) {
         let id = row.id.to_string();
         let known = rows.iter().find(|known| known.node_id == id && !known.pod.is_empty());
-        if lost.iter().all(|lost| lost.member.id != row.id) && !gone::tells_of(seen, &id) {
+        if lost.iter().all(|lost| lost.member.id != row.id) && !lost_workers::tells_of(seen, &id) {
             down.push(known.map_or(format!("node {id}"), |known| known.pod.clone()));
         }
     }

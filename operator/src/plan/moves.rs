@@ -13,7 +13,7 @@ use kvasir_core::admin_api::{
 };
 use kvasir_core::id::NodeId;
 
-use super::form::target;
+use super::bootstrap::target;
 use super::journal::Doing;
 use super::refusal::Refusal;
 use super::step::Step;

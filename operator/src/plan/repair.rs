@@ -14,7 +14,7 @@ use k8s_openapi::jiff::SignedDuration;
 use kvasir_core::admin_api::{OperationKind, OperationRequest, RepairStatus};
 use kvasir_core::id::NodeId;
 
-use super::form::target;
+use super::bootstrap::target;
 use super::journal::{Doing, blank};
 use super::membership::about;
 use super::step::Step;

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use kvasir_core::admin_api::Liveness;
 
-use super::form::target;
+use super::bootstrap::target;
+use super::desired::{updated, would_update};
 use super::journal::Doing;
 use super::refusal::Refusal;
 use super::step::Step;
 use super::view::View;
-use super::wanted::{updated, would_update};
 use crate::crd::{Operation, OperationType, UpdateType};
 use crate::render::racks;
 use crate::snapshot::{PodSeen, Snapshot};

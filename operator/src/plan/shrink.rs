@@ -3,14 +3,14 @@
 //!
 //! Identity is by UID all along: a pod or a claim that only has the same name is never touched.
 
-use super::form::target;
+use super::bootstrap::target;
+use super::desired::sized;
 use super::journal::Doing;
 use super::leave;
 use super::racks::{self, RackPlan, last_pods};
 use super::refusal::Refusal;
 use super::step::{PodTarget, Step};
 use super::view::{View, initialized};
-use super::wanted::sized;
 use crate::crd::{Keep, Operation, OperationStep, OperationType};
 use crate::snapshot::Snapshot;
 

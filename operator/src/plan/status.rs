@@ -9,10 +9,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::SignedDuration;
 use kvasir_core::admin_api::{Liveness, NodeStatus as Row, Verdict};
 
+use super::desired::updated;
 use super::refusal::Refusal;
 use super::view::{View, initialized};
-use super::wanted::updated;
-use super::{certificates, gone, hibernate, moves, rebalance, repair, volumes};
+use super::{certificates, hibernate, lost_workers, moves, rebalance, repair, volumes};
 use crate::crd::{
     KVClusterStatus, NodeState, NodeStatus, Operation, OperationStep, OperationType, RestoreStatus,
     RingStatus, RunPhase, condition,
@@ -118,7 +118,7 @@ fn rows(seen: &Snapshot, view: &View, next: Option<&Operation>) -> Vec<NodeStatu
         let made = member_row(seen, view, row, old);
         let away_since =
             away_since(seen, &made, old).filter(|_| !repair::mends(seen, view, next, &id));
-        let worker_gone_since = gone::since(seen, &made.pod, old);
+        let worker_gone_since = lost_workers::since(seen, &made.pod, old);
         rows.insert(id, NodeStatus { away_since, worker_gone_since, ..made });
     }
     for (id, answer) in view.blank.iter().chain(&view.ours) {

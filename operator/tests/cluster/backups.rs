@@ -1,6 +1,6 @@
 //! Backups, their schedules, and clusters that begin with one.
 
-use kvasir_operator::pass::PassError;
+use kvasir_operator::reconcile::PassError;
 use serde_json::{Value, json};
 
 use crate::api::Fault;

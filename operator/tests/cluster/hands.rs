@@ -6,8 +6,8 @@ use kube::client::Body;
 use kvasir_core::admin_api::{OperationKind, OperationRequest};
 use kvasir_operator::apply::ApplyError;
 use kvasir_operator::crd::KVCluster;
-use kvasir_operator::pass::PassError;
 use kvasir_operator::plan::{PodTarget, Step};
+use kvasir_operator::reconcile::PassError;
 use kvasir_operator::snapshot::ObjectName;
 use serde_json::{Value, json};
 

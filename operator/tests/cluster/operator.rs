@@ -16,7 +16,7 @@ use kvasir_operator::apply::Hands;
 use kvasir_operator::crd::KVCluster;
 use kvasir_operator::metrics::Metrics;
 use kvasir_operator::node_admin::{Exchange, Exchanged, NodeAdmin};
-use kvasir_operator::pass::{Operator, PassError};
+use kvasir_operator::reconcile::{Operator, PassError};
 use kvasir_operator::snapshot::{Failure, Surroundings};
 use serde_json::{Value, json};
 

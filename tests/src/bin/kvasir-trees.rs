@@ -11,11 +11,11 @@ use bytes::Bytes;
 use clap::{Parser, Subcommand};
 use kvasir::planted::Planted;
 use kvasir::replica::{Replica, Trees, compare};
-use kvasir::seam::Clock;
+use kvasir::world::Clock;
 use kvasir_core::merkle::{
-    Answer, Ask, Compared, Exchange, Held, Limits, Merged, Node, Step, place, respond,
+    Answer, Ask, Compared, Exchange, Held, Limits, Merged, Node, Step, position, respond,
 };
-use kvasir_core::ring::{Durability, hash::key_hash};
+use kvasir_core::ring::{Durability, consistent_hash::key_hash};
 use kvasir_core::version::{Actor, Context, Minter, Payload, Sibling, SiblingSet, Stamp};
 use kvasir_storage::{RealDisk, Store, StoreOptions, TableKey, Threads};
 

@@ -5,7 +5,7 @@ use super::bounds::{self, Measured};
 use super::history::History;
 use super::replicas::{self, Held};
 use super::rules::{Demand, Report, Violation, check};
-use super::{calm, gone, last_write, regular};
+use super::{availability, gone, last_write, regular};
 
 /// Operations on one key of which a report tells.
 const TRAIL_MAX: usize = 30;
@@ -77,7 +77,7 @@ pub fn judge(evidence: &Evidence<'_>) -> Report {
         found.extend(replicas::honest(history, evidence.acks));
     }
     if let Some(from) = evidence.calm_from_ms {
-        found.extend(calm::violations(history, from));
+        found.extend(availability::violations(history, from));
     }
     found.extend(bounds::oversized(history));
     found.extend(bounds::exceeded(evidence.measured));

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
+use super::scenario::Story;
 use super::script::{Fault, Script, Timed};
-use super::story::Story;
 
 impl Story {
     /// Under a minute on five nodes, two of which are cut off from the others, twice: there, keys whose owners

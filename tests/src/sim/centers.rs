@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
+use super::scenario::Story;
 use super::script::{Fault, Script, Timed};
-use super::story::Story;
 
 impl Story {
     /// Two minutes on six nodes in two data centers, three copies in each, under random faults, and once the

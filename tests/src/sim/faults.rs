@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kvasir::edge::http::open::LEAVING_MAX;
+use kvasir::backpressure::Work as Kind;
+use kvasir::edge::http::open_connections::LEAVING_MAX;
 use kvasir::peer::memory_net::Cut;
-use kvasir::pressure::Work as Kind;
 use kvasir_core::admin_api::ReplicaRead;
 use kvasir_storage::{Disk, Lane, MemoryDisk, StoreOptions, TableKey};
 

@@ -8,8 +8,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use super::scenario::{Story, Told, tell};
 use super::script::Script;
-use super::story::{Story, Told, tell};
 use crate::check::{Violation, Work};
 
 /// Trials that shrinking may take.

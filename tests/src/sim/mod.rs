@@ -4,9 +4,10 @@
 //! [`cluster`] makes and breaks nodes, [`faults`] and [`gate`] hold them up, [`processor`] gives them a speed,
 //! [`lanes`] runs their background work as events, [`weather`] decides the fate of every frame from one seed and
 //! keeps a hash of all of it: the same seed twice gives the same hash. [`script`] is faults as data, `stage` lets
-//! them happen, [`story`] runs one under load and judges it, [`hunt`] tells many and shrinks what fails. [`ring`]
+//! them happen, [`scenario`] runs one under load and judges it, [`hunt`] tells many and shrinks what fails. [`ring`]
 //! posts operations and looks at what moved.
 
+mod anti_entropy;
 mod apart;
 mod centers;
 pub mod cluster;
@@ -19,15 +20,14 @@ pub mod processor;
 mod reclaiming;
 mod redis;
 pub mod ring;
+pub mod scenario;
 pub mod script;
 mod stage;
-pub mod story;
-mod trees;
 pub mod weather;
 
 pub use cluster::{Sim, run};
 pub use processor::Costs;
 pub use ring::{Stored, owned};
+pub use scenario::{Story, Told};
 pub use script::{Fault, Script, Timed, Unsynced};
-pub use story::{Story, Told};
 pub use weather::{Conditions, Weather};

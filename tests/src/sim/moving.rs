@@ -11,8 +11,8 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::cluster::Sim;
+use super::scenario::Story;
 use super::script::{Fault, Script};
-use super::story::Story;
 use super::weather::Conditions;
 use crate::load::HttpClient;
 use crate::load::http::Ask;

@@ -12,8 +12,8 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use kvasir::remote::Remote;
-use kvasir::seam::{BoxedStream, Fate, Listener, Net};
 use kvasir::tls::Port;
+use kvasir::world::{BoxedStream, Fate, Listener, Net};
 use kvasir_core::id::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 

@@ -3,8 +3,8 @@
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
+use super::scenario::Story;
 use super::script::Script;
-use super::story::Story;
 use super::weather::Conditions;
 
 impl Story {

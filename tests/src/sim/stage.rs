@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep};
 
 use super::cluster::Sim;
 use super::faults::Ended;
+use super::scenario::Story;
 use super::script::{Fault, LATE_MS, Unsynced};
-use super::story::Story;
 use super::weather::Conditions;
 use crate::check::replicas::Held;
 use crate::check::{Measured, Violation, Work};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use kvasir::seam::Fate;
+use kvasir::world::Fate;
 use kvasir_core::id::NodeId;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kvasir_cli::Target;
-use kvasir_cli::backup::place::{Place, PlaceName};
+use kvasir_cli::backup::destination::{Place, PlaceName};
 use kvasir_cli::backup::report::Report;
 use kvasir_cli::backup::{Create, Restore, create, restore};
 use kvasir_cli::client::{Bounds, Client};

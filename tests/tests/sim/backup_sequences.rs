@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use hyper::Method;
-use kvasir_cli::backup::place::{Place, PlaceName};
+use kvasir_cli::backup::destination::{Place, PlaceName};
 use kvasir_cli::backup::report::Report;
 use kvasir_cli::backup::{self, BackupWord, create, restore};
 use kvasir_cli::client::{Ask, Client};

@@ -3,6 +3,7 @@
 //! chaos::` runs one file.
 
 mod all_buckets;
+mod anti_entropy;
 mod backup;
 mod backup_sequences;
 mod buckets;
@@ -11,9 +12,9 @@ mod datacenters;
 mod deadlines;
 mod disks;
 mod documents;
-mod expiry;
 mod full_disks;
 mod handover;
+mod hinted_handoff;
 mod kill_one;
 mod last_write;
 mod lists;
@@ -33,8 +34,7 @@ mod relocate;
 mod rows;
 mod siblings;
 mod slow_clock;
-mod standins;
-mod trees;
+mod ttl;
 mod twins;
 mod unfit;
 

@@ -1,7 +1,7 @@
 //! The manifests in one folder of a destination. A bad one affects only its own backup, and other people's files none.
 
+use super::destination::Place;
 use super::manifest::{self, Manifest, Named, Unusable};
-use super::place::Place;
 use crate::failure::{Exit, Failure};
 
 /// A larger file under a name that no backup generates is somebody else's, and is not read.

@@ -17,9 +17,9 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::begin::{Begun, begin, new_manifest};
 use super::catalog::Catalog;
+use super::destination::Place;
 use super::lines::{Writer, fetch};
 use super::manifest::{self, BACKUPS, DATA, DataFile, Manifest, Piece, UNFINISHED};
-use super::place::Place;
 use super::report::Report;
 use super::{Create, cluster_state, interrupted, retention, unless};
 use crate::client::Client;

@@ -7,8 +7,8 @@ use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 
+use super::destination::Place;
 use super::manifest::{DataFile, sum};
-use super::place::Place;
 use crate::export::line;
 use crate::failure::Failure;
 use crate::import::line::{Pair, object};

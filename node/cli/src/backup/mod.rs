@@ -5,11 +5,11 @@
 mod begin;
 mod catalog;
 pub mod create;
+pub mod destination;
 mod lines;
 mod list;
 mod lock;
 mod manifest;
-pub mod place;
 pub mod report;
 pub mod restore;
 mod retention;
@@ -28,8 +28,8 @@ use super::client::{Ask, Client};
 use super::failure::{Exit, Failure};
 use super::output::Format;
 use super::{Target, duration, now_ms, output};
+use destination::{Place, PlaceName};
 use manifest::{BACKUPS, UNFINISHED};
-use place::{Place, PlaceName};
 
 const PLACES: &str = "A place is a folder, or s3://BUCKET/PREFIX on any storage that speaks S3. How to reach that comes from the
 environment, as for other tools of it: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN or AWS_PROFILE,

@@ -9,8 +9,8 @@ use serde::Serialize;
 
 use super::manifest::{Manifest, selection};
 use crate::failure::{Exit, Failure};
-use crate::harmless::escaped;
 use crate::output::{self, Format};
+use crate::sanitize::escaped;
 
 /// Longest report: what Kubernetes keeps of a container that ended.
 const REPORT_MAX_BYTES: usize = 4_000;

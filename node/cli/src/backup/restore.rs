@@ -19,20 +19,20 @@ use kvasir_core::ring::{
 };
 use tokio::time::Instant;
 
+use super::destination::Place;
 use super::lines::{Reader, fetch};
 use super::lock::{self, Held};
 use super::manifest::{DataFile, Manifest, Named, selection};
-use super::place::Place;
 use super::report::Report;
 use super::send::Sender;
 use super::{Restore, cluster_state, interrupted, select, unless, verify};
 use crate::client::{Ask, Client, Repeat};
 use crate::failure::{Exit, Failure};
-use crate::harmless::escaped;
 use crate::now_ms;
 use crate::output;
 use crate::pages::{Wanted, page};
 use crate::progress::Progress;
+use crate::sanitize::escaped;
 
 /// Progress is recorded at most this often: each time is a change of the cluster document.
 const SAVE_EVERY: Duration = Duration::from_secs(5);

@@ -10,10 +10,10 @@
 use std::collections::BTreeSet;
 
 use super::catalog::{self, Catalog};
+use super::destination::{PARTIAL, Place};
 use super::manifest::{
     self, BACKUPS, DATA, FORMAT, Manifest, Named, REMOVED, UNFINISHED, Unusable,
 };
-use super::place::{PARTIAL, Place};
 use crate::failure::Failure;
 
 /// An unfinished backup that has saved no progress for this long is dead.
@@ -118,8 +118,8 @@ mod tests {
     use kvasir_core::admin_api::ClusterIdentity;
     use kvasir_core::id::ClusterId;
 
+    use super::super::destination::PlaceName;
     use super::super::manifest::{DataFile, Piece};
-    use super::super::place::PlaceName;
     use super::*;
 
     fn backup(started_ms: u64, files: &[&String]) -> Manifest {

@@ -1,8 +1,8 @@
 //! Which backup a command means.
 
 use super::catalog::{self, Catalog};
+use super::destination::Place;
 use super::manifest::{BACKUPS, Named, selection};
-use super::place::Place;
 use super::report::Report;
 use crate::failure::{Exit, Failure};
 

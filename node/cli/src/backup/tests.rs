@@ -9,8 +9,8 @@ use hyper::{Request, Response};
 use kvasir_client::Broken;
 use tokio::time::Instant;
 
-use super::place::fake::{Fake, Fate};
-use super::place::s3::faked;
+use super::destination::fake::{Fake, Fate};
+use super::destination::s3::faked;
 use super::report::Report;
 use super::*;
 use crate::client::{Bounds, Exchange};

@@ -8,9 +8,9 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::catalog::Catalog;
+use super::destination::Place;
 use super::lines::{Reader, fetch};
 use super::manifest::{BACKUPS, DataFile, Named};
-use super::place::Place;
 use super::{Verify, select};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format};

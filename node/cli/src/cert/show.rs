@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use super::refused;
 use crate::credentials::read_pem;
 use crate::failure::{Exit, Failure};
-use crate::harmless::escaped;
 use crate::output::{self, Format};
+use crate::sanitize::escaped;
 use crate::servers;
 
 /// Port of a server that names none: the HTTP port.

@@ -28,7 +28,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use crate::failure::{Exit, Failure, may_be_stored};
-use crate::harmless;
+use crate::sanitize;
 use crate::servers::Server;
 
 /// Says that a put was sent before and may be stored.
@@ -261,7 +261,7 @@ impl Client {
     pub fn read<T: DeserializeOwned>(&self, reply: &Reply) -> serde_json::Result<T> {
         match self.for_programs {
             true => serde_json::from_slice(&reply.body),
-            false => harmless::read(&reply.body),
+            false => sanitize::read(&reply.body),
         }
     }
 

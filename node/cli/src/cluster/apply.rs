@@ -15,8 +15,8 @@ use super::{ask, operate};
 use crate::AdminTarget;
 use crate::client::Client;
 use crate::failure::{Exit, Failure};
-use crate::harmless;
 use crate::output::{self, Format};
+use crate::sanitize;
 
 /// Arguments of `kvasir ring apply`.
 #[derive(Debug, Clone, Args)]
@@ -93,7 +93,7 @@ pub async fn apply(arguments: &ApplyArguments) -> Result<Exit, Failure> {
     request.validate().map_err(|problem| Failure::usage(problem.detail, "choose another --id"))?;
     let plan = planned(&client, &request).await?;
     // People see it with `-o json` as well, before they are asked.
-    let text = match (harmless::copy(&plan), harmless::copy(&status)) {
+    let text = match (sanitize::copy(&plan), sanitize::copy(&status)) {
         (Ok(plan), Ok(status)) => drawn(&plan, &status, change.rate),
         (Err(error), _) | (_, Err(error)) => {
             return Err(Failure::error(format!("no JSON form: {error}"), "report it"));

@@ -11,7 +11,7 @@ use kvasir_core::admin_api::{
 use kvasir_core::ring::check::MAX_REPLICATION;
 use tokio::time::{Instant, sleep};
 
-use super::{ask, draw};
+use super::{ask, render};
 use crate::client::{Ask, Client};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format};
@@ -72,7 +72,7 @@ pub async fn init(arguments: &Init) -> Result<Exit, Failure> {
                 if failure.exit == Exit::Unavailable && begun.elapsed() < arguments.wait =>
             {
                 if begun.elapsed() > 2 * SETTLE && told != failure.message {
-                    eprintln!("waiting: {}", crate::harmless::escaped(&failure.message));
+                    eprintln!("waiting: {}", crate::sanitize::escaped(&failure.message));
                     told = failure.message;
                 }
                 sleep(POLL).await;
@@ -87,7 +87,7 @@ pub async fn init(arguments: &Init) -> Result<Exit, Failure> {
     };
     match arguments.admin.target.output {
         Format::Json => output::say_json(&status)?,
-        Format::Table => output::say(&format!("{done}\n{}", draw::status(&status, false)))?,
+        Format::Table => output::say(&format!("{done}\n{}", render::status(&status, false)))?,
     }
     Ok(Exit::Ok)
 }

@@ -4,11 +4,11 @@
 //! `-o json` the answer of the node is passed on.
 
 pub mod apply;
-mod draw;
 pub mod init;
 pub mod operate;
 pub mod plan;
 pub(crate) mod progress;
+mod render;
 pub mod running;
 pub(super) mod view;
 
@@ -110,7 +110,7 @@ pub async fn status(arguments: &StatusArguments) -> Result<Exit, Failure> {
     let status: Status = ask(&client, routes::STATUS).await?;
     match arguments.admin.target.output {
         Format::Json => output::say_json(&status)?,
-        Format::Table => output::say(&draw::status(&status, output::colour_stdout()))?,
+        Format::Table => output::say(&render::status(&status, output::colour_stdout()))?,
     }
     Ok(match status.safety.verdict {
         Verdict::Safe | Verdict::Degraded => Exit::Ok,
@@ -136,7 +136,7 @@ pub async fn ring(arguments: &RingArguments) -> Result<Exit, Failure> {
     }
     let view = RingView::of(&answer)?;
     let status: Status = ask(&client, routes::STATUS).await?;
-    output::say(&draw::ring(&answer, &view, &status.nodes, arguments.partitions))?;
+    output::say(&render::ring(&answer, &view, &status.nodes, arguments.partitions))?;
     Ok(Exit::Ok)
 }
 
@@ -166,7 +166,7 @@ pub async fn locate(arguments: &WhereArguments) -> Result<Exit, Failure> {
     match arguments.admin.target.output {
         Format::Table => {
             let name = format!("{}/{}", arguments.bucket, arguments.key);
-            output::say(&draw::replicas(&name, first, &owners, &told, &status.nodes))?;
+            output::say(&render::replicas(&name, first, &owners, &told, &status.nodes))?;
         }
         Format::Json => output::say_json(&json!({
             "bucket": arguments.bucket,

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::ask;
-use super::draw::short;
+use super::render::short;
 use crate::client::{Ask, Client, Repeat};
 use crate::failure::{Exit, Failure};
 

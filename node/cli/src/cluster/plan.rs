@@ -13,7 +13,7 @@ use kvasir_core::admin_api::{
 use kvasir_core::id::NodeId;
 use serde_json::json;
 
-use super::{ask, draw::short, operate};
+use super::{ask, operate, render::short};
 use crate::AdminTarget;
 use crate::client::Client;
 use crate::failure::{Exit, Failure};

@@ -7,8 +7,8 @@ use kvasir_core::admin_api::{OperationState, OperationStatus};
 use tokio::time::Instant;
 
 use super::operate::{in_words, is_over};
-use crate::harmless::escaped;
 use crate::output::{self, age, bytes, grouped};
+use crate::sanitize::escaped;
 
 /// Off a terminal a line of progress is written this often.
 const EVERY: Duration = Duration::from_secs(5);

@@ -11,8 +11,8 @@ use kvasir_core::ring::{MoveStage, Progress};
 use serde::Serialize;
 
 use super::ask;
-use super::draw::short;
 use super::operate::in_words;
+use super::render::short;
 use crate::AdminTarget;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format, bytes, grouped, table};

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::plan::NodePlan;
 use crate::failure::Failure;
-use kvasir_config::orders::Orders;
+use kvasir_config::fault_injection::Orders;
 
 /// Longest that an order to it may take.
 const ORDER: Duration = Duration::from_secs(1);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::links;
 use kvasir_config::Duration as Written;
-use kvasir_config::orders::DELAY_MAX_MS;
+use kvasir_config::fault_injection::DELAY_MAX_MS;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {

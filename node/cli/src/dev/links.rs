@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kvasir_core::id::NodeId;
 
-use kvasir_config::orders::Orders;
+use kvasir_config::fault_injection::Orders;
 
 /// The links between all nodes; at first whole and fast.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

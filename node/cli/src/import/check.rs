@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use encoding_rs::UTF_8;
 
+use super::duplicates::{Repeats, Search};
 use super::input::{Input, Letters};
 use super::layout::{Form, Layout, SAMPLE_BYTES, Wishes};
-use super::repeats::{Repeats, Search};
 use super::source::{Reading, Source, SourceError};
 use super::table::line_end;
 use super::{Import, Siblings};

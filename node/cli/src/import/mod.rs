@@ -7,14 +7,14 @@
 //! of the first one that is not acknowledged, and by their bytes.
 
 mod acks;
-mod cells;
 mod check;
+mod csv;
+mod duplicates;
 mod elements;
 mod input;
 mod layout;
 pub(crate) mod line;
 mod prefix;
-mod repeats;
 mod report;
 pub(crate) mod run;
 mod source;

@@ -5,7 +5,7 @@ use std::io::{BufRead, Read};
 use bytes::Bytes;
 use kvasir_core::limits::{BUCKET_MAX_BYTES, KEY_MAX_BYTES, VALUE_HARD_MAX_BYTES};
 
-use super::cells::{Cell, Record};
+use super::csv::{Cell, Record};
 use super::elements::{Elements, Trouble};
 use super::layout::Layout;
 use super::line::{One, Pair, fields, member, object, pair};

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use super::cells::{AfterQuote, Cell, Record, is_blank};
+use super::csv::{AfterQuote, Cell, Record, is_blank};
 use super::layout::{Form, Layout, Unclear, Wishes};
 use super::line::{One, Pair, pair};
 

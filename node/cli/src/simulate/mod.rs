@@ -2,8 +2,8 @@
 //! shrinks, computed by the planner of the nodes. No network, no cluster.
 
 mod course;
-mod draw;
 mod plot;
+mod render;
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -99,8 +99,8 @@ pub fn simulate(arguments: &Simulate) -> Result<Exit, Failure> {
         })?;
     }
     match arguments.output {
-        Format::Json => output::say_json(&draw::json(&shape, &steps))?,
-        Format::Table => output::say(&draw::table(&shape, &steps))?,
+        Format::Json => output::say_json(&render::json(&shape, &steps))?,
+        Format::Table => output::say(&render::table(&shape, &steps))?,
     }
     Ok(Exit::Ok)
 }

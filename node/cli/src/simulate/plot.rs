@@ -6,7 +6,7 @@
 use std::fmt::Write;
 
 use super::course::{Shape, Step, Way};
-use super::draw::{percent, sentence};
+use super::render::{percent, sentence};
 
 const WIDTH: f64 = 1080.0;
 const HEIGHT: f64 = 800.0;

@@ -47,7 +47,7 @@ fn too_few_nodes_to_begin_with_are_refused() {
 fn the_picture_and_the_table_hold_every_step() {
     let shape = shape(3, 20);
     let steps = run(&shape).unwrap();
-    let table = draw::table(&shape, &steps);
+    let table = render::table(&shape, &steps);
     assert_eq!(table.lines().count(), steps.len() + 3);
     let svg = plot::svg(&shape, &steps);
     let count = |what| svg.matches(what).count();
@@ -57,7 +57,7 @@ fn the_picture_and_the_table_hold_every_step() {
     assert_eq!(count("<circle"), 5 * (steps.len() + 1) + moved + 1);
     assert!(!svg.contains("NaN") && !svg.contains("inf") && svg.ends_with("</svg>\n"));
     assert_eq!(svg, plot::svg(&shape, &steps));
-    let json = draw::json(&shape, &steps);
+    let json = render::json(&shape, &steps);
     assert_eq!(json["steps"].as_array().unwrap().len(), steps.len());
 }
 
@@ -77,7 +77,7 @@ fn data_centers_grow_side_by_side_and_each_is_as_one_alone() {
         assert!((one.mean - many.mean).abs() < 1e-9 && one.pairs.all * 3 == many.pairs.all);
         assert!(all.excess().is_none_or(|excess| excess <= 1.05), "{all:?}");
     }
-    assert!(draw::table(&three, &together).starts_with("3 data centers, each of 3 to 12 nodes"));
-    assert_eq!(draw::json(&three, &together)["datacenters"], 3);
+    assert!(render::table(&three, &together).starts_with("3 data centers, each of 3 to 12 nodes"));
+    assert_eq!(render::json(&three, &together)["datacenters"], 3);
     assert_eq!(plot::svg(&three, &together).matches("<polyline").count(), 12);
 }

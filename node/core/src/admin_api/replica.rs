@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::admin_api::PartitionName;
 use crate::id::NodeId;
 use crate::ring::Partition;
-use crate::version::counts::Run;
+use crate::version::counter::Run;
 use crate::version::{Actor, Dot, Payload, Record, Sibling};
 
 /// Most dots beyond holes that are shown.

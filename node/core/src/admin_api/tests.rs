@@ -470,7 +470,7 @@ fn a_recorded_operation_reads_back_as_it_was_posted() {
     assert_eq!((problem.code.as_str(), problem.status), ("unsupported_operation", 501));
     let refused = plan(&Sealed::new(*child), "join-1", &wanted.operation(None)).unwrap_err();
     assert_eq!(Problem::from(refused).code, "operation_conflict");
-    let illegal = crate::ring::judge::IllegalChange::Replication;
+    let illegal = crate::ring::transitions::IllegalChange::Replication;
     let problem = Problem::from(illegal);
     assert_eq!((problem.status, &problem.facts["rule"]), (422, &json!("replication_changed")));
 }

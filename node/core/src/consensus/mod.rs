@@ -4,7 +4,7 @@
 //! (Lamport, "Paxos Made Simple", 2001): a proposer gathers promises of a majority for its term,
 //! takes over the proposal accepted under the highest term if there is one, and has a majority
 //! accept. The decree of epoch e+1 is a child of the document of epoch e, judged by every acceptor
-//! (`crate::ring::judge`). Epoch 1 has no members before it: all nodes that it names must accept
+//! (`crate::ring::transitions`). Epoch 1 has no members before it: all nodes that it names must accept
 //! it, each blank.
 //!
 //! A volume may be rolled back by whoever owns the disks. What Paxos needs of stable storage is
@@ -32,7 +32,7 @@
 //!   answers could be the one that saw the last votes.
 
 pub mod acceptor;
-pub mod forming;
+pub mod bootstrap;
 #[cfg(test)]
 mod harness;
 pub mod message;
@@ -41,7 +41,7 @@ pub mod recovery;
 pub mod state;
 
 pub use acceptor::{Acceptor, AdoptError, Readiness, Step};
-pub use forming::{Forming, FormingOutcome};
+pub use bootstrap::{Forming, FormingOutcome};
 pub use message::{Mark, Marks, Message, Refusal, Term, Vote};
 pub use proposer::{Outcome, Proposer, ProposerStep, StartError, back_off_ms};
 pub use recovery::{Recovery, RecoveryOutcome, RecoveryStep};

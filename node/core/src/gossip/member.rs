@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::gossip::asked::ANSWER_INTERVALS;
 use crate::gossip::config::GossipConfig;
 use crate::gossip::message::{Entry, Pulse};
-use crate::gossip::phi::Arrivals;
+use crate::gossip::pending_probes::ANSWER_INTERVALS;
+use crate::gossip::phi_accrual::Arrivals;
 use crate::gossip::profile::{Profile, Tag};
 use crate::gossip::view::Status;
 

@@ -37,22 +37,22 @@
 //!   takes that over. Only a heartbeat ends it. A member that hears itself accused raises its refutation counter and
 //!   beats.
 //! - **Doubt**: a node whose own tick came late, that was believed down, or none of whose helpers answered, accepts
-//!   up to three times the silence of others (`doubt.rs`).
+//!   up to three times the silence of others (`local_health.rs`).
 //! - **Large clusters**: up to 700 members a list is whole. Beyond, it names the most urgent first: news, then those
 //!   silent for longest, then drawn ones. Whole lists of 1,000 would cost 62 KB/s a node, both ways.
 
-mod absorb;
-mod asked;
 mod claims;
 pub mod config;
-mod doubt;
+mod local_health;
 mod member;
 pub mod message;
-mod phi;
+mod pending_probes;
+mod phi_accrual;
 mod probe;
 pub mod profile;
+mod receive;
 mod rows;
-mod spread;
+mod send;
 mod state;
 pub mod view;
 

@@ -13,9 +13,9 @@
 
 use rand::Rng;
 
-use crate::gossip::asked::Relay;
 use crate::gossip::member::Member;
 use crate::gossip::message::{Part, Send, Target};
+use crate::gossip::pending_probes::Relay;
 use crate::gossip::state::Gossip;
 use crate::gossip::view::Status;
 use crate::id::NodeId;

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::gossip::asked::{Relay, Round};
 use crate::gossip::config::{ConfigError, GossipConfig};
-use crate::gossip::doubt::Doubt;
+use crate::gossip::local_health::Doubt;
 use crate::gossip::member::{Member, RETIRED_TAGS_MAX};
 use crate::gossip::message::{DocumentId, Entry, Message, NotServing, Pulse, Standing};
+use crate::gossip::pending_probes::{Relay, Round};
 use crate::gossip::profile::{Addresses, DISK_FULL, Heartbeat, Labels, Profile, ProfileError, Tag};
 use crate::gossip::view::{Alarm, Counters, Event, MemberView, Refusal, Status};
 use crate::id::{ClusterId, NodeId};

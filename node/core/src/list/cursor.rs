@@ -17,7 +17,7 @@ use sha2::Sha256;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::name::NAME_MAX_BYTES;
-use super::place::Place;
+use super::position::Place;
 use crate::id::ClusterId;
 use crate::version::TokenKey;
 

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use super::place::Place;
+use super::position::Place;
 use crate::version::Shape;
 
 /// A key on one replica.

@@ -15,8 +15,8 @@
 pub mod cursor;
 pub mod merge;
 pub mod name;
-pub mod place;
+pub mod position;
 
 pub use cursor::{Cursor, CursorError};
 pub use merge::{Listed, Page, PageFault, Row, merge};
-pub use place::Place;
+pub use position::Place;

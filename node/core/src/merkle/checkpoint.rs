@@ -7,7 +7,7 @@
 //! The engine checks its integrity. What cannot be used restores as nothing known, which costs a
 //! rebuild and never a wrong comparison.
 
-use super::place::Node;
+use super::position::Node;
 use super::tree::{CHUNK_LEAVES, Tree};
 
 const VERSION: u8 = 1;

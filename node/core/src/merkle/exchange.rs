@@ -13,7 +13,7 @@ use super::message::{
     Answer, Ask, DIGESTS_MAX, Held, Malformed, PAGE_BYTES, PIECES_MAX, Piece, SUMS_MAX, Verdict,
     unpack,
 };
-use super::place::Node;
+use super::position::Node;
 use super::tree::Tree;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -5,7 +5,7 @@
 //! it.
 
 use super::digest::KeyDigest;
-use super::place::{BITS_MAX, BITS_MIN, Node};
+use super::position::{BITS_MAX, BITS_MIN, Node};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 
 use super::digest::KeyDigest;
 use super::message::{Answer, Ask, Malformed, Verdict, pack};
-use super::place::Node;
+use super::position::Node;
 use super::tree::Tree;
 use std::collections::BTreeMap;
 

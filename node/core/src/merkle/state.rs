@@ -5,7 +5,7 @@
 
 use hmac::Mac;
 
-use super::place::Node;
+use super::position::Node;
 use crate::id::ClusterId;
 use crate::version::TokenKey;
 

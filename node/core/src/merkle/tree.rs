@@ -11,7 +11,7 @@
 //! restored from nothing, and what a drop cut in the middle of a leaf. A leaf that is wrong stays wrong by
 //! the same XOR whatever is written meanwhile, so [`Tree::cut`] and [`Tree::settle`] mend it beside writers.
 
-use super::place::{BITS_MAX, BITS_MIN, Node};
+use super::position::{BITS_MAX, BITS_MIN, Node};
 use std::collections::BTreeSet;
 use std::sync::atomic::{
     AtomicBool, AtomicU64, AtomicUsize,

@@ -3,7 +3,7 @@
 //! Bounds come first, so that no later step works on something huge; then the table: one entry per
 //! partition, N slots in every data center, each owner and successor a member of that data center, no
 //! member in two slots, at most one slot of a partition changing hands. The first document puts no two copies on one machine; later ones may come to it by a
-//! relocate, which `super::judge` rules on.
+//! relocate, which `super::transitions` rules on.
 
 use std::collections::BTreeSet;
 

@@ -2,7 +2,7 @@
 //!
 //! It stands in these terms nowhere else, neither in a node's configuration nor in an operator's
 //! memory. It changes only by ballot (`crate::consensus`), one legal step at a time
-//! (`super::judge`). Its text form is JSON; the canonical form, over which [`Document::hash`] is
+//! (`super::transitions`). Its text form is JSON; the canonical form, over which [`Document::hash`] is
 //! taken, is that JSON without spaces, fields in the order of the structs, maps in key order.
 //! Unknown fields are refused: a node that does not know a field cannot agree on it.
 //!

@@ -19,15 +19,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::document::PartitionEntry;
-use super::draw::Draw;
+use super::failure_domains::Places;
 use super::member::Member;
 use super::partition;
 use super::partners::{self, Partners};
-use super::places::Places;
+use super::random::Draw;
 use super::slot::Slot;
 use crate::id::NodeId;
 
-pub use super::places::PlanWarning;
+pub use super::failure_domains::PlanWarning;
 
 /// A table for epoch 1, and what could not be had.
 #[derive(Clone, Debug, PartialEq, Eq)]

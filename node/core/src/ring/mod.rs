@@ -15,14 +15,13 @@
 
 pub mod buckets;
 pub mod check;
+pub mod consistent_hash;
 pub mod document;
-mod draw;
 pub mod driver;
 pub mod ending;
+mod failure_domains;
 pub mod first;
 pub mod handover;
-pub mod hash;
-pub mod judge;
 pub mod layout;
 pub mod member;
 pub mod moves;
@@ -33,15 +32,16 @@ pub mod partition;
 mod partners;
 pub mod piece;
 pub mod placement;
-mod places;
 pub mod planner;
 mod posting;
 pub mod progress;
+mod random;
 pub mod record;
 mod refused;
 pub mod restore;
 pub mod slot;
 pub mod takeover;
+pub mod transitions;
 pub mod waiting;
 
 #[cfg(test)]
@@ -49,13 +49,12 @@ pub(crate) mod fixtures;
 
 pub use buckets::{BucketRefused, SettingsChange};
 pub use check::InvalidDocument;
+pub use consistent_hash::key_hash;
 pub use document::{
     BucketSettings, Document, DocumentHash, Durability, Mode, Owner, PartitionEntry, Sealed,
 };
 pub use first::NewCluster;
 pub use handover::{Handover, Handovers};
-pub use hash::key_hash;
-pub use judge::{IllegalChange, legal_child};
 pub use member::{Member, MemberState};
 pub use names::{BucketName, DATABASES, TokenSecret};
 pub use partition::Partition;
@@ -64,3 +63,4 @@ pub use progress::{MoveRecord, MoveStage, Progress, Summary};
 pub use record::{Operation, OperationKind, OperationRecord, OperationState};
 pub use restore::{RestoreLock, RestoreProgress, RestoreRefused, RestoreSource, Restores};
 pub use slot::{Slot, SlotState, Successor};
+pub use transitions::{IllegalChange, legal_child};

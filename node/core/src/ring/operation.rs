@@ -8,13 +8,13 @@
 use std::collections::BTreeSet;
 
 use super::document::{Document, Sealed};
-use super::judge::legal_child;
 use super::partition::Partition;
 use super::posting;
 pub use super::record::{
     KEPT_OPERATIONS, Operation, OperationKind, OperationRecord, OperationState,
 };
 pub use super::refused::OperationRefused;
+use super::transitions::legal_child;
 use crate::id::NodeId;
 
 /// What became of a posted operation.

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
+use super::consistent_hash::key_hash;
 use super::document::{Document, DocumentHash, Owner, PartitionEntry, Sealed};
-use super::hash::key_hash;
 use super::partition::Partition;
 use crate::id::NodeId;
 

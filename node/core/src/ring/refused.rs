@@ -1,9 +1,9 @@
 //! Why an operation cannot be done.
 
-use super::judge::IllegalChange;
 use super::partition::Partition;
 use super::planner::PlanRefused;
 use super::record::OperationKind;
+use super::transitions::IllegalChange;
 use crate::id::NodeId;
 
 /// Why an operation cannot be done. Nothing was changed.

@@ -25,17 +25,17 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::context::Context;
 use super::dot::{Actor, Dot};
+use super::hybrid_clock::Stamp;
 use super::set::SiblingSet;
 use super::sibling::{Payload, Sibling};
-use super::stamp::Stamp;
 use super::table::{self, TABLE_VERSION};
+use super::version_vector::Context;
 
 /// Versions of the set layout above. Sets that need nothing else are written in the first, so that every version of
 /// Kvasir reads them.
 pub const SET_VERSION: u8 = 1;
-/// Of sets with lives in buckets of the `redis` mode ([`super::keyed`]).
+/// Of sets with lives in buckets of the `redis` mode ([`super::redis_commands`]).
 pub const TYPED_VERSION: u8 = 2;
 
 const FLAG_VALUE: u8 = 1;

@@ -7,7 +7,7 @@
 //! decided in [`super::mint`].
 //!
 //! An actor counts on several lanes, each 1, 2, 3 and so on. Lane 0 is for all writes but increments; each counter has a
-//! lane of its own, so that its dots stay one run ([`super::counts`]). A lane is a part of the serial: whatever keeps
+//! lane of its own, so that its dots stay one run ([`super::counter`]). A lane is a part of the serial: whatever keeps
 //! rows of actors keeps those of lanes too.
 
 use std::fmt;

@@ -8,10 +8,10 @@
 //! These names are not what the client has seen: what an equal sibling had replaced elsewhere goes there with that
 //! sibling, or with a whole set, and not by this write.
 
-use super::context::Context;
 use super::dot::Dot;
 use super::set::SiblingSet;
 use super::sibling::{Payload, Sibling};
+use super::version_vector::Context;
 
 /// Siblings that differ from a write in stamp and end alone.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::context::Context;
-use super::counts::{Counter, Counts, Run};
+use super::counter::{Counter, Counts, Run};
 use super::dot::Actor;
 use super::set::SiblingSet;
+use super::version_vector::Context;
 
 /// A lane ends here; its counter goes on on another.
 const LANE_MAX: u64 = 1 << 63;

@@ -8,7 +8,7 @@
 //! Without this round a later write may lose to an earlier one.
 //!
 //! The round covers dots, not stamps: so it also ends where a stamp is so far ahead that nobody follows
-//! it ([`super::stamp::AHEAD_MAX_MS`]).
+//! it ([`super::hybrid_clock::AHEAD_MAX_MS`]).
 //!
 //! A write's stamp is above all that it covers ([`SiblingSet::stamp_over`]), however far ahead that is:
 //! else, while it is under way, it would take away what stood above an older value and let that one show
@@ -29,11 +29,11 @@
 
 use std::borrow::Cow;
 
-use super::context::Context;
 use super::dot::Dot;
+use super::hybrid_clock::Stamp;
 use super::set::SiblingSet;
 use super::sibling::{Payload, Sibling};
-use super::stamp::Stamp;
+use super::version_vector::Context;
 use super::view::{Group, View};
 
 /// Most siblings that one answer names: no client may make more under one key.
@@ -70,7 +70,7 @@ impl SiblingSet {
 
     /// What a read at `now_ms` (Unix milliseconds) of a last-write-wins bucket shows: the newest value, unless it was
     /// deleted or the life of the key is over. The newest word on that life counts: that of a value, or one by itself
-    /// ([`super::keyed`]). A hash or a set is shown as one value ([`super::whole`]).
+    /// ([`super::redis_commands`]). A hash or a set is shown as one value ([`super::collection`]).
     pub fn latest(&self, now_ms: u64) -> Option<Group<'_>> {
         if self.has_parts() {
             return self.shown_whole(now_ms);

@@ -22,8 +22,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::context::Context;
-use super::counts::Counter;
+use super::counter::Counter;
 use super::dot::{Actor, Dot};
 use super::equal::Equals;
 use super::lanes::increments;
@@ -31,6 +30,7 @@ use super::record::Record;
 use super::set::SiblingSet;
 use super::sibling::Sibling;
 use super::sorted::SortedMap;
+use super::version_vector::Context;
 
 /// A context claims dots of this very start that it never made: it is forged or corrupt. Nothing
 /// was changed; a retry with the same context fails again.

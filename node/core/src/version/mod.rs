@@ -6,61 +6,61 @@
 //! in any order; the client gets the context back as an opaque [`Token`] and sends it with its next
 //! write, which supersedes exactly what the client saw.
 //!
-//! Reading order: [`dot`] names writes, [`context`] collects names, [`stamp`] orders them for
-//! people, [`sibling`] is one written value, [`counts`] are increments, [`set`] merges, [`view`] shows a set to a client,
+//! Reading order: [`dot`] names writes, [`version_vector`] collects names, [`hybrid_clock`] orders them for
+//! people, [`sibling`] is one written value, [`counter`] are increments, [`set`] merges, [`view`] shows a set to a client,
 //! [`lww`] is the reading rule of last-write-wins buckets, [`equal`] how a repeated write leaves no shadow. [`codec`] and
 //! [`table`] lay sets out as bytes, [`record`] is what a replica stores, [`mint`] makes new dots (those of increments on
 //! `lanes`) and judges incoming contexts, [`token`] carries a context through a client, [`shape`] is a set without its
-//! values, [`fold`] drops what a context need not say any more.
+//! values, [`prune`] drops what a context need not say any more.
 //!
-//! Redis commands: [`step`] says what one does, [`sight`] what a key shows, and [`keyed`] runs the one on the other, with
-//! the [`number`]s of Redis. [`whole`] is a hash or a set as one value.
+//! Redis commands: [`step`] says what one does, [`redis_value`] what a key shows, and [`redis_commands`] runs the one on the other, with
+//! the [`number`]s of Redis. [`collection`] is a hash or a set as one value.
 //!
 //! Theory: the dot kernel of delta-state CRDTs (Almeida, Shoker, Baquero, "Delta State Replicated
 //! Data Types", 2018) used as a multi-value register, and dotted version vectors (Preguiça et al.,
 //! 2012).
 
 pub mod codec;
-pub mod context;
-pub mod counts;
+pub mod collection;
+pub mod counter;
 pub mod dot;
 pub mod equal;
-pub mod fold;
-pub mod keyed;
+pub mod hybrid_clock;
 mod lanes;
 pub mod lww;
 pub mod mint;
 pub mod number;
+pub mod prune;
 pub mod record;
+pub mod redis_commands;
+pub mod redis_value;
 pub mod set;
 pub mod shape;
 pub mod sibling;
-pub mod sight;
 mod sorted;
-pub mod stamp;
 pub mod step;
 pub mod table;
 pub mod token;
+pub mod version_vector;
 pub mod view;
-pub mod whole;
 
 pub use codec::{CodecError, Digest};
-pub use context::Context;
-pub use counts::{Counter, Counts};
+pub use counter::{Counter, Counts};
 pub use dot::{Actor, Dot};
 pub use equal::Equals;
-pub use keyed::{Change, Key, Leaf};
+pub use hybrid_clock::{HybridClock, Stamp};
 pub use lww::Outranked;
 pub use mint::{ContextRefused, Minted, Minter};
 pub use record::Record;
+pub use redis_commands::{Change, Key, Leaf};
+pub use redis_value::Kind;
 pub use set::SiblingSet;
 pub use shape::Shape;
 pub use sibling::{Life, Payload, Sibling};
-pub use sight::Kind;
 pub use sorted::SortedMap;
-pub use stamp::{HybridClock, Stamp};
 pub use step::{Only, Step, Told, Until, What, Wrong};
 pub use token::{Token, TokenError, TokenKey};
+pub use version_vector::Context;
 pub use view::{Etag, Group, View, Vtag};
 
 #[cfg(test)]

@@ -5,16 +5,16 @@
 //! context of the result is the union. Merge is commutative, associative, idempotent and only ever
 //! grows the context, so replicas may exchange sets and deltas in any order, late and repeatedly.
 //!
-//! Increments are held beside the siblings and merged by the same rule ([`super::counts`]).
+//! Increments are held beside the siblings and merged by the same rule ([`super::counter`]).
 //!
 //! Invariant: the context covers the dot of every sibling and of every increment. It holds by construction; the decoder
 //! refuses bytes that break it.
 
-use super::context::Context;
-use super::counts::{Counts, Run};
+use super::counter::{Counts, Run};
 use super::dot::{Actor, Dot};
 use super::sibling::Sibling;
 use super::sorted::SortedMap;
+use super::version_vector::Context;
 
 /// A causal context and the siblings among its dots that nothing superseded.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]

@@ -14,10 +14,10 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::codec::CodecError;
-use super::counts::{Counter, Counts, Run};
+use super::counter::{Counter, Counts, Run};
+use super::redis_value::Kind;
 use super::set::SiblingSet;
 use super::sibling::{Payload, Sibling};
-use super::sight::Kind;
 use super::view::{Group, View};
 
 /// What stands for a value: its length (8) and its hash (16), big-endian.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::stamp::Stamp;
+use super::hybrid_clock::Stamp;
 
 /// What one write left under a key.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

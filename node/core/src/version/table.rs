@@ -15,10 +15,10 @@
 use std::collections::BTreeMap;
 
 use super::codec::{CodecError, Reader, put_number, put_sibling, room_for};
-use super::context::Context;
-use super::counts::{Counter, Counts, Run};
+use super::counter::{Counter, Counts, Run};
 use super::dot::{Actor, Dot};
 use super::set::SiblingSet;
+use super::version_vector::Context;
 
 /// Version of the layout above.
 pub const TABLE_VERSION: u8 = 3;

@@ -19,8 +19,8 @@ use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
 use super::codec::{Reader, put_context};
-use super::context::Context;
 use super::table::{put_rows, rows};
+use super::version_vector::Context;
 use crate::id::ClusterId;
 use crate::limits::TOKEN_HEADER_MAX_BYTES;
 

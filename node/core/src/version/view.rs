@@ -20,9 +20,9 @@ use std::str::FromStr;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::dot::Dot;
+use super::hybrid_clock::Stamp;
 use super::set::SiblingSet;
 use super::sibling::{Payload, Sibling};
-use super::stamp::Stamp;
 
 /// Short id of one shown sibling: 16 hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -2,7 +2,7 @@
 
 use super::model::{Moves, Out, Step};
 use super::rules::Weakness;
-use super::story::Next;
+use super::scenario::Next;
 use super::world::*;
 use kvasir_core::ring::moves::{Holder, LocalCopy, Place, Proof, Slots, judge, proof};
 

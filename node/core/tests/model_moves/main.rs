@@ -7,7 +7,7 @@
 //! needs and what becomes of old data are the functions of `kvasir_core::ring::moves`: the ones that
 //! the node runs.
 //!
-//! `story.rs` lays out which versions there may be, `world.rs` is the state, `model.rs` the promises
+//! `scenario.rs` lays out which versions there may be, `world.rs` is the state, `model.rs` the promises
 //! and the rules in force, `driver.rs`, `clients.rs` and `faults.rs` the steps. First the product's
 //! rules hold, in slices of one or two extras, each printed with its number of states; then
 //! (`refuted.rs`) each rule is left out and its break found, with the length of the shortest trace.
@@ -49,13 +49,13 @@ mod faults;
 mod model;
 mod refuted;
 mod rules;
-mod story;
+mod scenario;
 mod world;
 
 use kvasir_core::explore::{Verdict, Walks, search, walk};
 use model::Moves;
 use rules::{Bounds, Level, Weakness};
-use story::Story;
+use scenario::Story;
 
 /// The allocator that nodes run with: a search makes and drops millions of states.
 #[global_allocator]

@@ -2,7 +2,7 @@
 //! `kvasir_core::ring::moves`, or what a weakness leaves of them.
 
 use super::rules::{Bounds, Level, Weakness};
-use super::story::Story;
+use super::scenario::Story;
 use super::world::*;
 use kvasir_core::explore::Model;
 use kvasir_core::quorum;

@@ -3,7 +3,7 @@
 use kvasir_core::ring::moves::{Holder, Place};
 
 use super::rules::{Bounds, Level, Weakness};
-use super::story::Story;
+use super::scenario::Story;
 use super::{CALM, a_move, a_rebuild, a_replace, a_retry, run, stable};
 
 /// Searches for the break, prints its length and trace, and holds it to that length.

@@ -4,7 +4,7 @@
 
 use std::hash::{Hash, Hasher};
 
-use super::story::NODES;
+use super::scenario::NODES;
 use kvasir_core::ring::moves::{Condition, Holder, LocalCopy};
 
 /// No tenure.

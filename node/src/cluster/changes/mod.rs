@@ -1,7 +1,7 @@
 //! Changes of the cluster that somebody asks for: forming it, operations, a document put by hand.
 
+mod bootstrap;
 mod dry_run;
-mod forming;
 mod operations;
 
 use std::rc::Rc;

@@ -3,15 +3,15 @@
 //! Without an access file ([`Access::is_open`]) everybody may read and write, and what changes something for all wants the
 //! bearer token of this node. On a loopback listener it wants nothing, unless `access.trust_loopback` says otherwise.
 //!
-//! With one, [`kvasir_core::access`] judges each request by who asks ([`proof`]). Who that is stays with the connection
+//! With one, [`kvasir_core::access`] judges each request by who asks ([`authentication`]). Who that is stays with the connection
 //! as long as it shows the same and the rules are the same; a changed file or token makes an end of it.
 //!
 //! Only hashes of tokens are kept, and they are compared in constant time, so neither a memory dump nor the time of a
 //! refusal tells one. All listeners of a node share what is here.
 
+pub mod authentication;
+pub mod cross_site;
 pub mod failures;
-pub mod pages;
-pub mod proof;
 pub mod refusal;
 
 use std::fmt;
@@ -24,8 +24,8 @@ use hyper::{HeaderMap, Method};
 use kvasir_core::access::{Cluster, Rights, Rules, User};
 
 use crate::remote::{Known, Proof, Remote};
+use authentication::Proofs;
 use failures::{Failures, Port};
-use proof::Proofs;
 use refusal::{Reason, Refusal};
 
 /// The rule of one listener.
@@ -272,9 +272,9 @@ impl Access {
             return Err(Refusal::new(Reason::TokenRequired, detail, hint));
         };
         if self.shared.failures.is_slowed(&remote.address) {
-            return Err(proof::slowed());
+            return Err(authentication::slowed());
         }
-        let token = proof::bearer(header.as_bytes()).filter(|_| given.next().is_none());
+        let token = authentication::bearer(header.as_bytes()).filter(|_| given.next().is_none());
         if let Some(known) = token.and_then(|token| self.shared.proofs.admin(token)) {
             return Ok(Arc::new(known));
         }
@@ -297,7 +297,7 @@ impl Access {
         origins: &[String],
         remote: &Remote,
     ) -> Result<(), Refusal> {
-        pages::check(method, headers, origins, self.loopback).inspect_err(|refusal| {
+        cross_site::check(method, headers, origins, self.loopback).inspect_err(|refusal| {
             self.tell(refusal, (None, remote), Wish::of_route("any"));
         })
     }
@@ -317,7 +317,7 @@ impl Access {
         let (user, proof) = match &known {
             Some(known) => (&*known.user.name, known.proof),
             // Whoever it says that it is: the log is to tell whose old token goes on.
-            None => (proof::claimed(shown), Proof::Unknown),
+            None => (authentication::claimed(shown), Proof::Unknown),
         };
         self.audit((user, proof), remote, wish, refusal.reason.name());
     }
@@ -342,7 +342,7 @@ fn lacking(known: &Known, what: &str) -> Refusal {
     let hint = "send `Authorization: Bearer TOKEN` with a token of a user who has it";
     let (reason, detail) = match known.proof {
         Proof::Nothing => (Reason::TokenRequired, format!("this needs {what}")),
-        Proof::Unseen => return proof::slowed(),
+        Proof::Unseen => return authentication::slowed(),
         Proof::Unknown => (Reason::TokenRefused, "this node does not know the token".to_owned()),
         _ => (Reason::NotAllowed, format!("{} lacks {what}", known.user.name)),
     };

@@ -16,16 +16,16 @@ use kvasir_core::id::NodeId;
 use kvasir_storage::StoreStats;
 
 use super::OperationFigures;
+use crate::background::RepairFigures;
+use crate::backpressure::PressureStats;
 use crate::coordinator;
 use crate::edge::access::Access;
 use crate::edge::bounds::Bounds;
 use crate::edge::http::stats::HttpStats;
 use crate::edge::redis::stats::RedisStats;
 use crate::peer::PeerStats;
-use crate::pressure::PressureStats;
 use crate::replica::{MoveFigures, Shelves};
 use crate::tls;
-use crate::upkeep::RepairFigures;
 
 /// The node as its admin port sees it. Probes and figures answer from memory at once; nothing here
 /// may wait for the disk on the calling thread.

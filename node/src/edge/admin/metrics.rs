@@ -17,11 +17,11 @@ use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricT
 use prometheus::{Registry, TextEncoder};
 
 use super::backend::{Figures, GossipFigures, RingFigures};
+use crate::background::RepairFigures;
 use crate::cluster::Unfit;
 use crate::coordinator;
 use crate::peer::PeerStats;
 use crate::replica::{MoveFigures, Shelves};
-use crate::upkeep::RepairFigures;
 use kvasir_core::gossip;
 use kvasir_storage::StoreStats;
 

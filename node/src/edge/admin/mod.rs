@@ -7,11 +7,11 @@
 pub mod backend;
 pub mod metrics;
 pub mod node;
-mod operation_figures;
+mod operation_metrics;
 pub mod routes;
 
 pub use backend::{AdminBackend, Figures, GossipFigures, MemberFigures, RingFigures};
-pub use operation_figures::OperationFigures;
+pub use operation_metrics::OperationFigures;
 pub use routes::Admin;
 
 #[cfg(test)]

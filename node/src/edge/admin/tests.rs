@@ -21,7 +21,7 @@ use kvasir_core::admin_api::{
     Problem, ReclaimLoad, RepairRequest, RepairStatus, ReplicaRead, Risk, RiskLevel, Status,
 };
 use kvasir_core::gossip;
-use kvasir_core::handoff::Cap;
+use kvasir_core::hinted_handoff::Cap;
 use kvasir_core::id::NodeId;
 use kvasir_core::quorum::Level;
 use kvasir_core::ring::Partition;
@@ -29,6 +29,7 @@ use kvasir_storage::StoreStats;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::background::RepairFigures;
 use crate::edge::access::Access;
 use crate::edge::access::failures::Port;
 use crate::edge::bounds::Bounds;
@@ -36,7 +37,6 @@ use crate::edge::http::stats::{HttpStats, Operation};
 use crate::peer::PeerStats;
 use crate::remote::Remote;
 use crate::replica::{MoveFigures, Shelves};
-use crate::upkeep::RepairFigures;
 
 const NODE: NodeId = NodeId::from_bytes([1; 16]);
 const N1: &str = "01010101-0101-0101-0101-010101010101";

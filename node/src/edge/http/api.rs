@@ -29,11 +29,11 @@ use super::batch::{self, Terms};
 use super::body::{self, Budget};
 use super::buckets::{self, Buckets};
 use super::content::{Answer, json, json_text};
+use super::cors;
 use super::get::{self, Wishes};
 use super::headers::{self, Conditions, Verdict};
 use super::limits::HttpLimits;
 use super::list::{self, Listing, Slots};
-use super::origins;
 use super::path::{self, Action, Route};
 use super::problem::{Code, Problem};
 use super::query::{self, Asked, Query};
@@ -41,12 +41,12 @@ use super::restores;
 use super::server::Handler;
 use super::stats::{HttpStats, Operation, Raised};
 use super::write;
+use crate::backpressure::Pressure;
 use crate::coordinator::{
     Caller, Coordinator, DeleteRequest, GetOutcome, GetRequest, KeyRequest, PutRequest,
 };
 use crate::edge::access::{Access, Wish, shown};
-use crate::edge::gate::{BATCH, Gate, ONE};
-use crate::pressure::Pressure;
+use crate::edge::admission::{BATCH, Gate, ONE};
 use crate::remote::Remote;
 
 /// The client API over one coordinator; one per worker.
@@ -117,17 +117,17 @@ impl<C: Coordinator + 'static> Api<C> {
         B: Body<Data = Bytes>,
         B::Error: std::fmt::Display,
     {
-        let Some(origin) = origins::allowed(&self.limits.origins, request.headers()) else {
+        let Some(origin) = cors::allowed(&self.limits.origins, request.headers()) else {
             return self.counted(request, remote).await;
         };
-        let mut answer = match origins::preflight(request.method(), request.headers()) {
+        let mut answer = match cors::preflight(request.method(), request.headers()) {
             Some(answer) => {
                 self.stats.answered(Operation::Other, answer.status().as_u16(), Duration::ZERO, 0);
                 answer
             }
             None => self.counted(request, remote).await,
         };
-        origins::name(&mut answer, origin);
+        cors::name(&mut answer, origin);
         answer
     }
 

@@ -29,10 +29,10 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use super::framing::{Fault, Screen};
 use super::limits::HttpLimits;
 use super::problem::Code;
-use super::screen::{Fault, Screen};
-use crate::pressure::Unread;
+use crate::backpressure::Unread;
 use crate::remote::Remote;
 
 /// Target of the request that stands for a fault. Sent by a client it is an unknown route.

@@ -1,8 +1,8 @@
 //! The client API over HTTP/1.1.
 //!
-//! Bytes come in through [`screen`], which lets only well-framed requests through; [`server`] runs
+//! Bytes come in through [`framing`], which lets only well-framed requests through; [`server`] runs
 //! the connections of a listener over any byte stream ([`connection`] is one of them, and
-//! [`lending`] moves it between workers); [`api`] is
+//! [`connection_migration`] moves it between workers); [`api`] is
 //! the life of one request: the parsers ([`path`], [`query`], [`headers`], [`body`]) turn it into
 //! the plain structs of [`crate::coordinator::request`], and the writers ([`get`], [`mod@write`],
 //! [`list`], [`batch`]) turn outcomes into answers. Every error is a [`problem::Problem`].
@@ -18,19 +18,19 @@ pub mod batch;
 pub mod body;
 pub mod buckets;
 pub mod connection;
+pub mod connection_migration;
 pub mod content;
+pub mod cors;
+pub mod framing;
 pub mod get;
 pub mod headers;
-pub mod lending;
 pub mod limits;
 pub mod list;
-pub mod open;
-pub mod origins;
+pub mod open_connections;
 pub mod path;
 pub mod problem;
 pub mod query;
 mod restores;
-pub mod screen;
 pub mod server;
 pub mod stats;
 pub mod write;

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::content::{Answer, Content};
 use crate::edge::access::refusal::{Reason, Refusal};
-use crate::edge::gate::TurnedAway;
+use crate::edge::admission::TurnedAway;
 
 /// One row of the table: the Rust name, the code, the status, the title, what to do next.
 macro_rules! codes {

@@ -1,6 +1,6 @@
 //! Connections of one listener: accepted up to a bound, served, drained.
 //!
-//! A connection is one task on the worker that accepted it, which may lend it to another ([`super::lending`]).
+//! A connection is one task on the worker that accepted it, which may lend it to another ([`super::connection_migration`]).
 //! Draining stops accepting, lets every request in flight finish and cuts the rest off after a grace. A connection that
 //! rests is closed, but not one that was used a moment ago: its client may be sending the next request just now, and
 //! would never learn what became of it. So that one is answered too, with word that the connection ends.
@@ -30,12 +30,12 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::connection::{FAULT_TARGET, Quiet, Screened, Shared};
+use super::connection_migration::{Guest, Lender, Lending, Resting};
 use super::content::Answer;
-use super::lending::{Guest, Lender, Lending, Resting};
+use super::framing::Fault;
 use super::limits::HttpLimits;
-use super::open::{Counted, Open, USED_WITHIN};
+use super::open_connections::{Counted, Open, USED_WITHIN};
 use super::problem::{Code, Problem};
-use super::screen::Fault;
 use super::stats::{HttpStats, Operation, Raised};
 use crate::remote::Remote;
 use kvasir_core::date::http_date;

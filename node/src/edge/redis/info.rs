@@ -6,7 +6,7 @@ use kvasir_core::ring::DATABASES;
 use tokio::time::Instant;
 
 use super::codec::Answer;
-use super::pattern::fits;
+use super::glob::fits;
 use super::table::{ALL_COMMANDS, Command, find};
 
 /// The version of Redis whose answers are given; clients choose by it what they send.

@@ -9,8 +9,8 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::codec::Answer;
+use super::glob::fits;
 use super::keys::{Planned, error, integer, number, one, planned, refused, syntax};
-use super::pattern::fits;
 
 type Understood = Result<Planned, Answer>;
 

@@ -1,5 +1,5 @@
 //! What the port of a worker works with: whether there is room for commands, whether their database is there, and who runs
-//! them ([`super::gather`]).
+//! them ([`super::batching`]).
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -13,17 +13,17 @@ use kvasir_core::version::What;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::batching::Gather;
 use super::codec::Answer;
-use super::gather::Gather;
 use super::info::About;
 use super::keys::Planned;
 use super::stats::RedisStats;
+use crate::backpressure::{Permit, Unread};
 use crate::coordinator::{Coordinator, RequestError, needs_0_3};
 use crate::edge::access::Access;
-use crate::edge::gate::{Gate, TurnedAway, several};
+use crate::edge::admission::{Gate, TurnedAway, several};
 use crate::edge::http::body::Budget;
 use crate::edge::http::buckets::{Buckets, SettingsError};
-use crate::pressure::{Permit, Unread};
 
 /// What the port of one worker works with.
 pub struct Port<C> {

@@ -7,14 +7,14 @@ use futures_util::StreamExt;
 use kvasir_core::merkle::Node;
 
 use super::codec::Answer;
+use super::glob::{beginning, fits};
 use super::keys::{integer, name};
-use super::pattern::{beginning, fits};
 use super::run::Port;
 use crate::coordinator::batch::side_by_side;
 use crate::coordinator::{
     Caller, Coordinator, DeleteRequest, ListPage, ListRequest, ListedKey, PAGE_KEYS_MAX,
 };
-use crate::edge::gate::{BATCH, ONE};
+use crate::edge::admission::{BATCH, ONE};
 
 /// Most keys that KEYS names, and most bytes of them.
 const NAMED_MAX: usize = 100_000;

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::codec::{Answer, Fault, READ_BYTES, Reader};
-use super::out::Out;
+use super::reply_buffer::Out;
 use super::run::Port;
 use super::session::Session;
 use crate::coordinator::Coordinator;

@@ -10,14 +10,14 @@ use kvasir_core::ring::DATABASES;
 use super::auth::{Caller, rights};
 use super::codec::Answer;
 use super::keys::{Planned, integer};
-use super::out::Out;
+use super::reply_buffer::Out;
 use super::run::{Port, Sent};
 use super::table::{Command, Run, find};
-use super::{info, refused};
+use super::{info, unsupported};
+use crate::backpressure::Unread;
 use crate::coordinator::Coordinator;
 use crate::edge::access::Access;
 use crate::edge::http::body::Taken;
-use crate::pressure::Unread;
 use crate::remote::Remote;
 
 /// Most commands of a transaction.
@@ -149,7 +149,7 @@ impl Session {
                 "ERR the command is too long: a value has at most {most} bytes here"
             )));
         };
-        let command: &Command = find(name).ok_or_else(|| error(refused::why(&args[0])))?;
+        let command: &Command = find(name).ok_or_else(|| error(unsupported::why(&args[0])))?;
         if !command.takes(args.len()) {
             let name = command.name;
             return Err(error(format!("ERR wrong number of arguments for '{name}' command")));
@@ -277,7 +277,7 @@ impl Session {
             (b"ACL", 2) if args[1].eq_ignore_ascii_case(b"whoami") => {
                 self.caller.name(&port.access)
             }
-            (b"ACL", _) => error(refused::why(&args[0])),
+            (b"ACL", _) => error(unsupported::why(&args[0])),
             (b"CLIENT", _) => self.client(args),
             (b"INFO", _) => {
                 let stats = &port.stats;
@@ -301,7 +301,7 @@ impl Session {
             (b"FUNCTION" | b"SCRIPT", _) => match &args[1].to_ascii_uppercase()[..] {
                 b"FLUSH" => Answer::OK,
                 b"LIST" => Answer::List(Vec::new()),
-                _ => error(refused::why(&args[0])),
+                _ => error(unsupported::why(&args[0])),
             },
             // Every node takes reads and writes, and nothing is ever watched.
             _ => Answer::OK,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::codec::Answer;
 use super::keys::Planned;
-use super::{inside, keys, numbers, parts};
+use super::{counters, introspection, keys, parts};
 
 /// Who runs a command.
 #[derive(Clone, Copy)]
@@ -73,8 +73,8 @@ commands! {
     "command" -1 "" NONE Run::Session;
     "config" -2 "" NONE Run::Session;
     "dbsize" 1 "readonly" NONE Run::Session;
-    "decr" 2 "write" ONE Run::Keys(numbers::decr);
-    "decrby" 3 "write" ONE Run::Keys(numbers::decrby);
+    "decr" 2 "write" ONE Run::Keys(counters::decr);
+    "decrby" 3 "write" ONE Run::Keys(counters::decrby);
     "del" -2 "write" ALL Run::Keys(keys::del);
     "discard" 1 "" NONE Run::Session;
     "echo" 2 "" NONE Run::Session;
@@ -96,8 +96,8 @@ commands! {
     "hexists" 3 "readonly" ONE Run::Keys(parts::hexists);
     "hget" 3 "readonly" ONE Run::Keys(parts::hget);
     "hgetall" 2 "readonly" ONE Run::Keys(parts::hgetall);
-    "hincrby" 4 "write" ONE Run::Keys(numbers::hincrby);
-    "hincrbyfloat" 4 "write" ONE Run::Keys(numbers::hincrbyfloat);
+    "hincrby" 4 "write" ONE Run::Keys(counters::hincrby);
+    "hincrbyfloat" 4 "write" ONE Run::Keys(counters::hincrbyfloat);
     "hkeys" 2 "readonly" ONE Run::Keys(parts::hkeys);
     "hlen" 2 "readonly" ONE Run::Keys(parts::hlen);
     "hmget" -3 "readonly" ONE Run::Keys(parts::hmget);
@@ -108,17 +108,17 @@ commands! {
     "hsetnx" 4 "write" ONE Run::Keys(parts::hsetnx);
     "hstrlen" 3 "readonly" ONE Run::Keys(parts::hstrlen);
     "hvals" 2 "readonly" ONE Run::Keys(parts::hvals);
-    "incr" 2 "write" ONE Run::Keys(numbers::incr);
-    "incrby" 3 "write" ONE Run::Keys(numbers::incrby);
-    "incrbyfloat" 3 "write" ONE Run::Keys(numbers::incrbyfloat);
+    "incr" 2 "write" ONE Run::Keys(counters::incr);
+    "incrby" 3 "write" ONE Run::Keys(counters::incrby);
+    "incrbyfloat" 3 "write" ONE Run::Keys(counters::incrbyfloat);
     "info" -1 "" NONE Run::Session;
     "keys" 2 "readonly" NONE Run::Session;
-    "memory" -2 "readonly" SECOND Run::Keys(inside::memory);
+    "memory" -2 "readonly" SECOND Run::Keys(introspection::memory);
     "mget" -2 "readonly" ALL Run::Keys(keys::mget);
     "module" -2 "" NONE Run::Session;
     "mset" -3 "write" PAIRS Run::Keys(keys::mset);
     "multi" 1 "" NONE Run::Session;
-    "object" -2 "readonly" SECOND Run::Keys(inside::object);
+    "object" -2 "readonly" SECOND Run::Keys(introspection::object);
     "persist" 2 "write" ONE Run::Keys(keys::persist);
     "pexpire" -3 "write" ONE Run::Keys(keys::pexpire);
     "pexpireat" -3 "write" ONE Run::Keys(keys::pexpireat);

@@ -20,22 +20,22 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::LocalSet;
 use tokio::time::Instant;
 
-use super::gather::Gather;
+use super::batching::Gather;
 use super::info::About;
-use super::out::Out;
+use super::reply_buffer::Out;
 use super::run::Port;
 use super::server::{Limits, Server};
 use super::session::Session;
+use crate::backpressure::{Pressure, PressureStats, Share, Shares};
 use crate::coordinator::{
     Coordinator, DeleteOutcome, DeleteRequest, GetOutcome, GetRequest, KeysRequest, ListPage,
     ListRequest, PutOutcome, PutRequest, RequestError, Tell,
 };
 use crate::edge::access::Access;
 use crate::edge::access::failures::Port as Of;
-use crate::edge::gate::Gate;
+use crate::edge::admission::Gate;
 use crate::edge::http::body::Budget;
 use crate::edge::http::buckets::{Buckets, SettingsError};
-use crate::pressure::{Pressure, PressureStats, Share, Shares};
 use crate::remote::{Remote, Shown};
 
 /// A store that takes everything, and in which no key is. Only at once, keys that begin with `near` hold their names.

@@ -24,9 +24,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::frame::{self, FrameKind, Header};
 use super::memory_net::{Cut, MemoryNet};
 use super::*;
-use crate::pressure::{Pressure, PressureStats, Share, Shares};
-use crate::seam::{BoxedStream, Fate, Net};
+use crate::backpressure::{Pressure, PressureStats, Share, Shares};
 use crate::tls::Port;
+use crate::world::{BoxedStream, Fate, Net};
 
 const SECOND: Duration = Duration::from_secs(1);
 

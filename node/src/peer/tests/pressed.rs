@@ -1,7 +1,7 @@
 //! Shares of what a worker takes on, calls that wait for a slow node, and requests that come too late.
 
 use super::*;
-use crate::pressure::{Full, Work};
+use crate::backpressure::{Full, Work};
 
 fn hand_back(bucket: &str) -> Request {
     let bucket = Bytes::copy_from_slice(bucket.as_bytes());

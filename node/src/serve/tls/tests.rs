@@ -12,8 +12,8 @@ use tokio::net::TcpStream;
 use super::super::net::TcpNet;
 use super::*;
 use crate::remote::Remote;
-use crate::seam::{BoxedStream, Net};
 use crate::tls::{Port, TlsError};
+use crate::world::{BoxedStream, Net};
 
 const DAY: Duration = Duration::from_secs(86_400);
 

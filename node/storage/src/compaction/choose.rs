@@ -292,5 +292,4 @@ impl Below {
 }
 
 #[cfg(test)]
-#[path = "choose_tests.rs"]
 mod tests;

@@ -11,9 +11,9 @@
 //! next one exists; after a failed sync nothing is acknowledged or written again, for good;
 //! a full disk keeps the batch and tries it again, cut back to where it began.
 
-mod proof;
 pub(crate) mod record;
 pub(crate) mod replay;
+mod resync;
 pub(crate) mod salvage;
 mod segment;
 mod waiting;
@@ -22,9 +22,9 @@ mod writing;
 use crate::disk::Disk;
 use crate::durability::Durability;
 use crate::error::{IoFailure, WriteError};
-use crate::guard::lock;
 use crate::health::Health;
 use crate::key::TableKey;
+use crate::locks::lock;
 use crate::meta;
 use crate::stats::Count;
 use crate::ticket::Ticket;

@@ -7,8 +7,8 @@
 //! once, so it is damage; without such a proof it is the torn tail of a write that nobody was
 //! promised.
 
+use crate::envelope::{placed_crc, u32_at, u64_at};
 use crate::key::TableKey;
-use crate::sealed::{placed_crc, u32_at, u64_at};
 use bytes::Bytes;
 
 /// Bytes before the body.
@@ -153,7 +153,7 @@ pub(crate) fn decode(segment: &Bytes, id: u64, offset: usize) -> Option<Found> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::proof::Search;
+    use crate::log::resync::Search;
     use proptest::prelude::*;
 
     impl Record {

@@ -11,13 +11,13 @@
 //! Linux then counts the bytes as written, reads them well and never writes them (Rebello et al., USENIX ATC
 //! 2020). Only the last segment can hold such bytes, since each is synced before the next one exists.
 
-use super::proof::Search;
 use super::record::{self, Record};
+use super::resync::Search;
 use super::segment::{SEGMENT, START};
 use super::{ClosedSegment, segment_path};
 use crate::disk::Disk;
 use crate::error::{Damage, IoFailure, OpenError};
-use crate::{meta, sealed};
+use crate::{envelope, meta};
 use bytes::Bytes;
 use std::path::Path;
 
@@ -105,8 +105,8 @@ fn first_of(disk: &dyn Disk, dir: &Path, id: u64) -> Option<u64> {
     let path = segment_path(dir, id);
     let mut head = [0; START];
     disk.open_read(&path).ok()?.read_at(0, &mut head).ok()?;
-    let body = sealed::open(&path, &SEGMENT, id, &head).ok()?;
-    (body.len() == 8).then(|| sealed::u64_at(body, 0))
+    let body = envelope::open(&path, &SEGMENT, id, &head).ok()?;
+    (body.len() == 8).then(|| envelope::u64_at(body, 0))
 }
 
 /// Reads a complete segment of `length` bytes and checks it. Errors: damaged, or the disk failed.
@@ -116,7 +116,7 @@ pub(crate) fn verify(disk: &dyn Disk, dir: &Path, id: u64, length: u64) -> Resul
     let damaged = |offset: usize, detail: &str| -> OpenError {
         Damage { path: path.clone(), offset: offset as u64, detail: detail.into() }.into()
     };
-    sealed::open(&path, &SEGMENT, id, &bytes)?;
+    envelope::open(&path, &SEGMENT, id, &bytes)?;
     let mut at = START;
     while (at as u64) < length {
         let found = record::decode(&bytes, id, at);
@@ -144,9 +144,9 @@ fn replay_segment(
         Damage { path: path.clone(), offset: offset as u64, detail }.into()
     };
     let gap = |sequence: u64, seen: u64| sequence > seen.max(floor) + 1;
-    let mut at = match sealed::open(&path, &SEGMENT, id, &bytes) {
+    let mut at = match envelope::open(&path, &SEGMENT, id, &bytes) {
         Ok(body) if body.len() == 8 => {
-            let first = sealed::u64_at(body, 0);
+            let first = envelope::u64_at(body, 0);
             if gap(first, *seen) {
                 let missing = (*seen).max(floor) + 1;
                 return Err(damaged(0, format!("records {missing} to {} are missing", first - 1)));

@@ -4,14 +4,14 @@
 //! which keys it changed. Where nothing sound follows, the number of records that the bad bytes may have
 //! held bounds it. Nothing is cut or removed here.
 
-use super::proof::Search;
 use super::record::{self, HEAD_BYTES, Record};
 use super::replay::{Replayed, segments};
+use super::resync::Search;
 use super::segment::{SEGMENT, START};
 use super::{ClosedSegment, segment_path};
 use crate::disk::Disk;
 use crate::error::{Damage, OpenError};
-use crate::{meta, sealed};
+use crate::{envelope, meta};
 use bytes::Bytes;
 use std::path::Path;
 
@@ -85,8 +85,8 @@ impl Reading<'_> {
         is_last: bool,
     ) -> Result<(), OpenError> {
         let search = Search::new(bytes, id);
-        match sealed::open(path, &SEGMENT, id, bytes) {
-            Ok(body) if body.len() == 8 => self.reaches(sealed::u64_at(body, 0)),
+        match envelope::open(path, &SEGMENT, id, bytes) {
+            Ok(body) if body.len() == 8 => self.reaches(envelope::u64_at(body, 0)),
             Err(error @ OpenError::NewerVersion { .. }) => return Err(error),
             _ if is_last && !search.proves_head() => {}
             _ => self.damage(path, 0, "its head is not sound"),

@@ -14,8 +14,8 @@
 use super::writing::Batch;
 use super::{ClosedSegment, segment_path, unknown_state};
 use crate::disk::{AppendFile, Disk};
+use crate::envelope::{self, FRAME_BYTES, Kind};
 use crate::error::IoFailure;
-use crate::sealed::{self, FRAME_BYTES, Kind};
 use std::path::{Path, PathBuf};
 
 pub(super) const SEGMENT: Kind = Kind { magic: *b"KVLOG\0\0\n", version: 1 };
@@ -59,7 +59,7 @@ impl Segment {
             Err(failure) if failure.is_full() => {}
             reserved => reserved?,
         }
-        let head = sealed::seal(&SEGMENT, id, &first_sequence.to_le_bytes());
+        let head = envelope::seal(&SEGMENT, id, &first_sequence.to_le_bytes());
         file.append(&head).map_err(failed("append"))?;
         file.sync().map_err(|error| unknown_state(&path, "sync", &error))?;
         disk.sync_dir(dir).map_err(|error| unknown_state(dir, "sync the directory", &error))?;

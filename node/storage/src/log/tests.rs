@@ -250,7 +250,7 @@ fn a_damaged_segment_whose_every_record_is_in_tables_harms_nobody() {
     let ids = replay::segments(&disk, Path::new(DIR)).unwrap();
     let of = |id: u64| {
         let bytes = disk.content(&segment_path(Path::new(DIR), id)).unwrap();
-        crate::sealed::u64_at(&bytes, crate::sealed::FRAME_BYTES)
+        crate::envelope::u64_at(&bytes, crate::envelope::FRAME_BYTES)
     };
     let (bad, next) = (ids[1], of(ids[2]));
     for offset in 0..100 {
@@ -282,8 +282,8 @@ fn a_damaged_head_before_sound_records_is_no_torn_tail() {
 #[test]
 fn a_newer_segment_is_refused_by_version() {
     let disk = disk();
-    let newer = crate::sealed::Kind { version: 2, ..segment::SEGMENT };
-    let head = crate::sealed::seal(&newer, 1, &1u64.to_le_bytes());
+    let newer = crate::envelope::Kind { version: 2, ..segment::SEGMENT };
+    let head = crate::envelope::seal(&newer, 1, &1u64.to_le_bytes());
     disk.plant(&segment_path(Path::new(DIR), 1), &head);
     assert!(matches!(replayed(&disk, 0), Err(OpenError::NewerVersion { found: 2, .. })));
 }

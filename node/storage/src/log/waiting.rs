@@ -8,7 +8,7 @@
 
 use super::{Answer, Buffer, Log};
 use crate::error::{IoFailure, WriteError};
-use crate::guard::lock;
+use crate::locks::lock;
 use crate::ticket::Source;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;

@@ -4,7 +4,7 @@ use super::segment::Segment;
 use super::waiting::Woken;
 use super::{Buffer, ClosedSegment, Log, WRITE_AT_BYTES};
 use crate::error::IoFailure;
-use crate::guard::lock;
+use crate::locks::lock;
 use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, PoisonError};
 

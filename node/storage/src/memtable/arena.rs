@@ -5,7 +5,7 @@
 //! as long as anything in them is referred to. Large values keep the memory they came in.
 
 use super::Version;
-use crate::guard::lock;
+use crate::locks::lock;
 use bytes::{Bytes, BytesMut};
 use std::sync::Mutex;
 

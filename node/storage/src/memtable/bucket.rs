@@ -9,7 +9,7 @@
 
 use super::Version;
 use super::arena::Kept;
-use crate::guard::lock;
+use crate::locks::lock;
 use bytes::Bytes;
 use crossbeam_skiplist::SkipMap;
 use std::iter::successors;

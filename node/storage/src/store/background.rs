@@ -3,7 +3,7 @@
 use super::engine::Engine;
 use super::flush::Waiter;
 use crate::error::{ReadError, WriteError};
-use crate::guard::{exclusive, lock};
+use crate::locks::{exclusive, lock};
 use crate::maintenance::Lane;
 use crate::ticket::Ticket;
 use std::sync::Arc;

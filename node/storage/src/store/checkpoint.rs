@@ -8,7 +8,7 @@
 use super::engine::Engine;
 use super::flush::Waiter;
 use crate::error::{IoFailure, WriteError};
-use crate::guard::lock;
+use crate::locks::lock;
 use crate::maintenance::Lane;
 use crate::manifest::{Manifest, sidecar_path, table_path};
 use crate::ticket::Ticket;

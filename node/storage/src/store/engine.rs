@@ -7,19 +7,19 @@
 //! to freeze or to take a snapshot: so log position, memtable and observer agree at every cut.
 
 use super::flush::Flushing;
+use super::key_locks::Turns;
 use super::quarantine::Retries;
 use super::ranges::Ranges;
 use super::recovery::Recovery;
 use super::scrub::Scrubbing;
-use super::turns::Turns;
 use super::update::Work;
 use crate::compaction::choose::{Limits, debt};
 use crate::disk::{DirLock, Disk};
 use crate::error::{ReadError, WriteError};
-use crate::guard::lock;
 use crate::health::Health;
 use crate::key::TableKey;
 use crate::levels::{Levels, Tables};
+use crate::locks::lock;
 use crate::log::Log;
 use crate::maintenance::{Lane, Maintenance};
 use crate::manifest::Manifest;

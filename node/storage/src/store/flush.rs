@@ -6,8 +6,8 @@
 use super::engine::{Engine, State};
 use super::ranges::{FLUSH_DROP_AFTER_MS, Ranges};
 use crate::error::{IoFailure, WriteError};
-use crate::guard::{exclusive, lock};
 use crate::levels::TableFile;
+use crate::locks::{exclusive, lock};
 use crate::maintenance::Lane;
 use crate::manifest::{self, Manifest};
 use crate::memtable::{Frozen, Memtable};

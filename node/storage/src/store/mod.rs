@@ -10,15 +10,15 @@ mod checkpoint;
 mod compact;
 mod engine;
 mod flush;
+mod key_locks;
 mod quarantine;
 mod ranges;
 mod read;
 pub(crate) mod recovery;
 mod salvage;
 mod scrub;
-mod slow_down;
-mod turns;
 mod update;
+mod write_throttle;
 
 #[cfg(test)]
 mod tests;

@@ -18,15 +18,15 @@
 use super::engine::Engine;
 use crate::compaction::run::MergeError;
 use crate::disk::Disk;
+use crate::envelope::{self, Kind};
 use crate::error::{IoFailure, OpenError, ReadError};
-use crate::guard::lock;
 use crate::key::TableKey;
 use crate::levels::{Levels, TableFile};
+use crate::locks::lock;
 use crate::maintenance::Lane;
 use crate::manifest::{self, table_path};
 use crate::merge::{Item, Run};
 use crate::meta;
-use crate::sealed::{self, Kind};
 use crate::table::{ScrubReport, TableError, TableId};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -189,7 +189,7 @@ impl Engine {
             Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
             done => done.map_err(|error| unnamed(io(&aside, "link", error)))?,
         }
-        let sealed = sealed::seal(&REPORT, id, told(level, file, report).as_bytes());
+        let sealed = envelope::seal(&REPORT, id, told(level, file, report).as_bytes());
         meta::replace_file(disk, &report_path(&self.options.dir, id), &sealed)
             .and_then(|()| {
                 let synced = disk.sync_dir(&self.options.dir);
@@ -256,7 +256,7 @@ pub(crate) fn reports(
     let read = |id: u64| -> Result<String, OpenError> {
         let path = report_path(dir, id);
         let bytes = meta::read_whole(disk, &path)?.unwrap_or_default();
-        let text = sealed::open(&path, &REPORT, id, &bytes)?;
+        let text = envelope::open(&path, &REPORT, id, &bytes)?;
         Ok(String::from_utf8_lossy(text).into_owned())
     };
     names.iter().filter_map(id).map(|id| (id, read(id))).collect()

@@ -13,8 +13,8 @@
 use super::engine::{Engine, PanicWatch, State};
 use crate::durability::Durability;
 use crate::error::{ReadError, WriteError};
-use crate::guard::exclusive;
 use crate::key::TableKey;
+use crate::locks::exclusive;
 use crate::memtable::Version;
 use crate::spans::Spans;
 use crate::ticket::Ticket;

@@ -2,8 +2,8 @@
 
 use super::engine::{Engine, State};
 use crate::error::ReadError;
-use crate::guard::exclusive;
 use crate::key::TableKey;
+use crate::locks::exclusive;
 use crate::maintenance::{Lane, Maintenance};
 use crate::memtable::{Memtable, Version};
 use crate::merge::{Merge, Run};

@@ -9,10 +9,10 @@
 
 use super::engine::{Engine, Figures, State};
 use super::flush::Flushing;
+use super::key_locks::Turns;
 use super::ranges::{RangeDrop, Ranges};
 use super::salvage::Found;
 use super::scrub::Scrubbing;
-use super::turns::Turns;
 use super::update::LogOwner;
 use crate::disk::{DirLock, Disk};
 use crate::error::{Damage, IoFailure, OpenError, ReadError};

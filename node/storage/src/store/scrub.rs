@@ -11,13 +11,13 @@
 //! damaged observer state is replaced by the next flush. All of it is counted.
 
 use super::engine::Engine;
+use crate::envelope::u64_at;
 use crate::error::{IoFailure, OpenError, ReadError};
-use crate::guard::lock;
+use crate::locks::lock;
 use crate::log::replay;
 use crate::maintenance::Lane;
 use crate::manifest::{self, Manifest};
 use crate::meta;
-use crate::sealed::u64_at;
 use crate::table::TableError;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

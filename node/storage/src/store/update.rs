@@ -1,12 +1,12 @@
 //! The write path: a key's turn, the old value, the closure, the log, memory, the observer.
 
 use super::engine::{Engine, PanicWatch};
-use super::slow_down::{Admission, Load, admission};
-use super::turns::{Entered, Turn};
+use super::key_locks::{Entered, Turn};
+use super::write_throttle::{Admission, Load, admission};
 use crate::durability::Durability;
 use crate::error::{ReadError, WriteError};
-use crate::guard::{lock, shared};
 use crate::key::TableKey;
+use crate::locks::{lock, shared};
 use crate::log::{Owner, record};
 use crate::maintenance::Lane;
 use crate::memtable::Version;

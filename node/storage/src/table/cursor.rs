@@ -6,8 +6,8 @@
 
 use super::block::{BadBlock, Block, BlockCursor};
 use super::frame::{Handle, Kind};
+use super::index_cursor::Places;
 use super::lookup::ReadMode;
-use super::places::Places;
 use super::{Table, TableError};
 use bytes::Bytes;
 use std::ops::Bound;

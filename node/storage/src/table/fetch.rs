@@ -3,7 +3,7 @@
 //! Everything that leaves this file was verified against its checksum and place.
 
 use super::block::{BadBlock, Block};
-use super::filter::{self, PAGE_BLOCKS, PAGE_BYTES};
+use super::bloom_filter::{self, PAGE_BLOCKS, PAGE_BYTES};
 use super::frame::{Handle, Kind, SEAL_BYTES, Unsealed, content_bytes, unseal};
 use super::lookup::ReadMode;
 use super::{Table, TableError};
@@ -30,11 +30,15 @@ impl Table {
         if let Some(resident) = &self.filter {
             return if resident.may_hold(hash) { Filtered::Maybe } else { Filtered::No };
         }
-        let block = filter::block_of(hash, self.properties.filter_blocks);
+        let block = bloom_filter::block_of(hash, self.properties.filter_blocks);
         let (page, within) = (block / PAGE_BLOCKS, (block % PAGE_BLOCKS) as usize);
         let judge = |content: &Bytes| {
-            let start = (within * filter::BLOCK_BYTES).min(content.len());
-            if filter::may_hold(&content[start..], hash) { Filtered::Maybe } else { Filtered::No }
+            let start = (within * bloom_filter::BLOCK_BYTES).min(content.len());
+            if bloom_filter::may_hold(&content[start..], hash) {
+                Filtered::Maybe
+            } else {
+                Filtered::No
+            }
         };
         let handle = self.page_handle(page);
         if let Some(content) = self.context.cache.get(self.id().0, handle.offset) {
@@ -67,7 +71,7 @@ impl Table {
     /// Place of a filter page: pages are full but the last.
     pub(super) fn page_handle(&self, page: u64) -> Handle {
         let blocks = self.properties.filter_blocks.saturating_sub(page.saturating_mul(PAGE_BLOCKS));
-        let content = blocks.min(PAGE_BLOCKS) as usize * filter::BLOCK_BYTES;
+        let content = blocks.min(PAGE_BLOCKS) as usize * bloom_filter::BLOCK_BYTES;
         let stride = (PAGE_BYTES + SEAL_BYTES) as u64;
         let offset = self.properties.filter_offset.saturating_add(page.saturating_mul(stride));
         Handle { offset, len: (content + SEAL_BYTES) as u32 }

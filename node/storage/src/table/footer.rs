@@ -150,8 +150,11 @@ impl Properties {
     /// The content of the properties block.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let meta = &self.meta;
-        let filter =
-            [u64::from(super::filter::KIND_SPLIT_BLOCK), self.filter_offset, self.filter_blocks];
+        let filter = [
+            u64::from(super::bloom_filter::KIND_SPLIT_BLOCK),
+            self.filter_offset,
+            self.filter_blocks,
+        ];
         let fields: [(u8, Vec<u8>); 13] = [
             (tag::ENTRIES, numbers(&[meta.entries])),
             (tag::ERASURES, numbers(&[meta.erasures])),
@@ -204,7 +207,7 @@ impl Properties {
         let one = |tag: u8| all(tag, 1).map(|values| values[0]);
         let ([kind, filter_offset, filter_blocks], index) =
             (all(tag::FILTER, 3)?, all(tag::INDEX, 2)?);
-        if kind != u64::from(super::filter::KIND_SPLIT_BLOCK) || filter_blocks == 0 {
+        if kind != u64::from(super::bloom_filter::KIND_SPLIT_BLOCK) || filter_blocks == 0 {
             return Err(format!("filter kind {kind} is unknown"));
         }
         let top = all(tag::TOP, 2)?;

@@ -6,7 +6,7 @@
 //! this file ever sees content whose checksum was not verified. Layout: `FORMAT.md`, "Blocks".
 
 use super::{TableId, codec, varint};
-use crate::sealed;
+use crate::envelope;
 use bytes::Bytes;
 
 /// Bytes that sealing adds to a content: kind, codec, checksum.
@@ -110,7 +110,7 @@ impl Unsealed {
 
 /// CRC-32C over `parts`, the table's id and the offset of the first part.
 pub(crate) fn placed_crc(parts: &[&[u8]], table: TableId, offset: u64) -> u32 {
-    sealed::placed_crc(parts, table.0, offset)
+    envelope::placed_crc(parts, table.0, offset)
 }
 
 /// Turns a content, in the form that `codec` says, into a stored block that will lie at `offset`.

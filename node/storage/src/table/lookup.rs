@@ -1,7 +1,7 @@
 //! What a lookup asks and answers, and what all tables of a store share.
 
 use super::block::head_of;
-use super::filter;
+use super::bloom_filter;
 use super::index::ResidentBudget;
 use crate::cache::BlockCache;
 use crate::striped::Striped;
@@ -58,7 +58,7 @@ pub struct Probe<'a> {
 impl<'a> Probe<'a> {
     /// Prepares an encoded key.
     pub fn new(key: &'a [u8]) -> Self {
-        Probe { key, hash: filter::filter_hash(key), head: head_of(key) }
+        Probe { key, hash: bloom_filter::filter_hash(key), head: head_of(key) }
     }
 }
 

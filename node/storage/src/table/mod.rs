@@ -10,40 +10,40 @@
 //! `FORMAT.md`; why blocks, filter and index look so: the files of this folder.
 
 mod block;
+mod bloom_filter;
 mod codec;
 mod cursor;
 mod error;
 mod fetch;
-mod filter;
 mod footer;
 mod frame;
 mod gaps;
-mod glance;
 mod index;
+mod index_cursor;
 mod level;
 mod lookup;
 mod open;
-mod places;
 mod reader;
 mod scrub;
-mod shared_filter;
+mod shared_bloom_filter;
 #[cfg(test)]
 mod tests;
+mod uncached_lookup;
 mod varint;
 mod writer;
 
 pub(crate) use block::head_of;
+pub use bloom_filter::DEFAULT_BITS_PER_KEY;
+pub(crate) use bloom_filter::filter_hash;
 pub use codec::Compression;
 pub use cursor::{Cursor, TableCursor};
 pub use error::TableError;
-pub use filter::DEFAULT_BITS_PER_KEY;
-pub(crate) use filter::filter_hash;
 pub use index::ResidentBudget;
 pub use level::LevelCursor;
 pub use lookup::{Absence, Lookup, Probe, ReadMode, TableContext, TableCounters, TableStats};
 pub use reader::Table;
 pub use scrub::ScrubReport;
-pub(crate) use shared_filter::SharedFilter;
+pub(crate) use shared_bloom_filter::SharedFilter;
 pub use writer::{TableOptions, TableWriter};
 
 use bytes::Bytes;

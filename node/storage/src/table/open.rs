@@ -5,7 +5,7 @@
 //! R7), the other none.
 
 use super::block::{BadBlock, Block, BlockCursor, head_of};
-use super::filter::{self, ResidentFilter};
+use super::bloom_filter::{self, ResidentFilter};
 use super::footer::{self, BadEnd, HEADER_BYTES, Properties, TRAILER_BYTES};
 use super::frame::{Handle, Kind, unseal};
 use super::index::{BYTES_PER_BLOCK, ResidentIndex};
@@ -83,7 +83,8 @@ impl Table {
 
     fn make_resident(&mut self) -> Result<(), TableError> {
         let budget = self.context.resident.clone();
-        let filter_bytes = self.properties.filter_blocks.saturating_mul(filter::BLOCK_BYTES as u64);
+        let filter_bytes =
+            self.properties.filter_blocks.saturating_mul(bloom_filter::BLOCK_BYTES as u64);
         if filter_bytes < self.file.len()
             && let Some(held) = budget.reserve(filter_bytes)
         {

@@ -7,13 +7,13 @@
 //! as "maybe".
 
 use super::block::{BadBlock, Block, BlockCursor, Hit, head_of};
+use super::bloom_filter::ResidentFilter;
 use super::fetch::Filtered;
-use super::filter::ResidentFilter;
 use super::footer::Properties;
 use super::frame::{Handle, Kind};
-use super::glance::{Within, is_small};
 use super::index::{ResidentIndex, Spot};
 use super::lookup::{Absence, Lookup, Probe, ReadMode, TableContext};
+use super::uncached_lookup::{Within, is_small};
 use super::{TableError, TableId, TableMeta};
 use crate::disk::RandomRead;
 use crate::error::Damage;

@@ -7,7 +7,7 @@
 //! place and the key ranges that it may have held.
 
 use super::block::{BadBlock, Block, BlockCursor};
-use super::filter::{self, PAGE_BLOCKS};
+use super::bloom_filter::{self, PAGE_BLOCKS};
 use super::footer::{self, HEADER_BYTES, TRAILER_BYTES};
 use super::frame::{Handle, Kind};
 use super::lookup::ReadMode;
@@ -225,11 +225,11 @@ impl Scrub<'_> {
         if !(meta.min_seq..=meta.max_seq).contains(&cursor.seq()) {
             self.note(at.offset, "a sequence number lies outside the range of the table");
         }
-        let hash = filter::filter_hash(key);
-        let block = filter::block_of(hash, self.table.properties.filter_blocks);
+        let hash = bloom_filter::filter_hash(key);
+        let block = bloom_filter::block_of(hash, self.table.properties.filter_blocks);
         if let Some(Some(page)) = self.pages.get((block / PAGE_BLOCKS) as usize) {
-            let start = (block % PAGE_BLOCKS) as usize * filter::BLOCK_BYTES;
-            if !page.get(start..).is_some_and(|rest| filter::may_hold(rest, hash)) {
+            let start = (block % PAGE_BLOCKS) as usize * bloom_filter::BLOCK_BYTES;
+            if !page.get(start..).is_some_and(|rest| bloom_filter::may_hold(rest, hash)) {
                 self.note(at.offset, "the filter excludes a key that is there");
             }
         }

@@ -11,8 +11,8 @@
 //! the directory before anything refers to the table.
 
 use super::block::BlockBuilder;
+use super::bloom_filter::{DEFAULT_BITS_PER_KEY, FilterBuilder, PAGE_BYTES};
 use super::codec::{Compression, Compressor};
-use super::filter::{DEFAULT_BITS_PER_KEY, FilterBuilder, PAGE_BYTES};
 use super::footer::{self, Properties};
 use super::frame::{Codec, Handle, Kind, SEAL_BYTES, seal};
 use super::{TableError, TableId, TableMeta};
@@ -235,7 +235,7 @@ impl TableWriter {
         for page in row.chunks(PAGE_BYTES) {
             self.append_block(&mut page.to_vec(), Kind::Filter)?;
         }
-        Ok((offset, (row.len() / super::filter::BLOCK_BYTES) as u64))
+        Ok((offset, (row.len() / super::bloom_filter::BLOCK_BYTES) as u64))
     }
 
     fn finish_block(&mut self) -> Result<(), TableError> {

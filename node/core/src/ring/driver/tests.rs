@@ -8,12 +8,12 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::ring::fixtures::{cluster, member, node};
-use crate::ring::judge::legal_child;
 use crate::ring::operation::{Planned, plan_for, plan_rebuild};
 use crate::ring::progress::Progress;
 use crate::ring::record::{Operation, OperationRecord};
 use crate::ring::refused::OperationRefused;
 use crate::ring::slot::{Slot, SlotState};
+use crate::ring::transitions::legal_child;
 
 /// A child that records an operation with these moves.
 fn posted(

@@ -5,7 +5,7 @@
 //! fetch and persist the newer document ([`admit`]). The check and what follows from it hold the
 //! partition's gate shared; persisting a newer version takes it exclusively.
 
-use super::place::{Holder, Place};
+use super::stage::{Holder, Place};
 
 /// What to do with a request, by its version of the partition's entry and the node's own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

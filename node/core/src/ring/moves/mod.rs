@@ -42,12 +42,12 @@
 //! and the new set) and Cassandra's pending ranges.
 
 pub mod copy;
-pub mod place;
 pub mod proof;
+pub mod stage;
 
 #[cfg(test)]
 mod tests;
 
 pub use copy::{Admission, Condition, Fate, LocalCopy, admit, fate};
-pub use place::{Arrow, Holder, Place};
 pub use proof::{Missing, Proof, Scope, Slots, cancels_on_suspicion, judge, missing};
+pub use stage::{Arrow, Holder, Place};

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::place::{Arrow, Holder, Place};
+use super::stage::{Arrow, Holder, Place};
 use crate::quorum::Level;
 
 /// A statement that an arrow rests on.

@@ -14,7 +14,7 @@
 
 use std::collections::VecDeque;
 
-use crate::ring::places::Places;
+use crate::ring::failure_domains::Places;
 
 /// Owners of one partition by their number in [`Places`].
 pub(super) type Row = Vec<usize>;

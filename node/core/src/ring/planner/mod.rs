@@ -46,13 +46,13 @@ mod slots;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::document::Document;
+use super::failure_domains::Places;
 use super::member::Member;
 use super::outgoing;
-use super::places::Places;
 use super::progress::{MoveRecord, MoveStage};
 use crate::id::NodeId;
 
-pub use super::places::{PlaceKind, PlanWarning};
+pub use super::failure_domains::{PlaceKind, PlanWarning};
 pub use batch::{Limits, next_batch};
 pub use goal::{Goal, PlanRefused};
 pub use measure::{Count, Measures, measure};

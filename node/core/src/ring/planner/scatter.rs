@@ -13,9 +13,9 @@
 //! drawn from a fixed seed and bounded, so the plan is the same everywhere and takes little time.
 
 use super::flow::Row;
-use crate::ring::draw::Draw;
+use crate::ring::failure_domains::{Places, PlanWarning};
 use crate::ring::partners::{self, Partners};
-use crate::ring::places::{Places, PlanWarning};
+use crate::ring::random::Draw;
 
 /// Rounds over all newcomers.
 const ROUNDS: usize = 8;

@@ -7,7 +7,7 @@
 //! after. Where both keep the rules, every table between does.
 
 use super::flow::Row;
-use crate::ring::places::{Place, Places};
+use crate::ring::failure_domains::{Place, Places};
 
 /// The places in which a newcomer looks for a slot, nearest first.
 const NEARNESS: [fn(&Place, &Place) -> bool; 4] =

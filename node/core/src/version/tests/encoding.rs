@@ -143,7 +143,7 @@ fn the_layout_of_version_3_stays_as_it_is() {
     context.insert_run(own.on_lane(1).dot(8), 1_000);
     let mut counts = Counts::new();
     let of = Counter { field: Some("g".into()), down: true };
-    counts.add(counts::Run { first: own.on_lane(1).dot(9), last: 1_000, of: &of });
+    counts.add(counter::Run { first: own.on_lane(1).dot(9), last: 1_000, of: &of });
     let set = SiblingSet::from_parts(context, vec![(dot, sibling)].into()).unwrap();
     let set = set.with_counts(counts).unwrap();
     let expected = [

@@ -96,7 +96,7 @@ fn any_parts() -> impl Strategy<Value = SiblingSet> {
         for dot in dots.into_iter().filter(|(_, held)| *held).map(|(dot, _)| dot) {
             match part_of(dot) {
                 Ok(sibling) => drop(siblings.insert(dot, sibling)),
-                Err(of) => counts.add(counts::Run { first: dot, last: dot.count, of: &of }),
+                Err(of) => counts.add(counter::Run { first: dot, last: dot.count, of: &of }),
             }
         }
         let set = SiblingSet::from_parts(context, siblings.into_iter().collect())

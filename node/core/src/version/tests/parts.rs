@@ -237,10 +237,10 @@ fn a_hash_is_one_value_and_is_made_of_it_again() {
         run(&mut copies, 0, T, &[step(what, Only::Always)]);
         let set = copies.settled();
         let group = set.latest(T).unwrap();
-        assert_eq!(group.sibling.payload.content_type(), Some(whole::MEDIA_TYPE));
+        assert_eq!(group.sibling.payload.content_type(), Some(collection::MEDIA_TYPE));
         let value = group.sibling.payload.value().unwrap();
         assert_eq!(value, shown);
-        let leaves = whole::read(value, Some(T + 9)).unwrap();
+        let leaves = collection::read(value, Some(T + 9)).unwrap();
         let siblings = leaves.into_iter().map(|leaf| leaf.sibling(Stamp::from_millis(T)));
         let again =
             Minter::new(1).mint_exactly(None, (&Context::new(), &[]), siblings, &[]).unwrap();
@@ -248,5 +248,5 @@ fn a_hash_is_one_value_and_is_made_of_it_again() {
         assert!(one.parts().eq(other.parts()) && one.kind() == other.kind());
         assert_eq!(other.ends_ms(), Some(T + 9));
     }
-    assert!(whole::read(b"{}", None).is_err() && whole::read(b"[]", None).is_err());
+    assert!(collection::read(b"{}", None).is_err() && collection::read(b"[]", None).is_err());
 }

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use prometheus::proto::{Bucket, Histogram, Metric, MetricType};
 
 use super::{Labels, Page, pairs};
+use crate::backpressure::{Full, PressureStats, Work};
 use crate::edge::bounds::Bounds;
 use crate::edge::http::problem::Code;
 use crate::edge::http::stats::{HttpStats, LATENCY_BOUNDS_US, Operation};
 use crate::edge::redis::stats::RedisStats;
-use crate::pressure::{Full, PressureStats, Work};
 
 impl Page {
     pub(super) fn clients(&mut self, stats: &HttpStats, redis: &RedisStats) {

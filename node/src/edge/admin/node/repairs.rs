@@ -11,7 +11,7 @@ use kvasir_core::admin_api::{
 use kvasir_core::merkle::{Cause, Past, Scope};
 
 use super::{Backend, problem};
-use crate::upkeep::RepairFigures;
+use crate::background::RepairFigures;
 
 impl Backend {
     /// How far anti-entropy is.

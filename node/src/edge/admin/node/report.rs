@@ -14,10 +14,10 @@ use kvasir_core::reclaim::Hold;
 use kvasir_core::ring::Ring;
 use kvasir_storage::StoreStats;
 
+use crate::backpressure::{Full, Work};
 use crate::cluster::{Control, Unfit};
 use crate::edge::admin::{Figures, GossipFigures, MemberFigures, OperationFigures, RingFigures};
 use crate::edge::bounds::{self, Bounds};
-use crate::pressure::{Full, Work};
 use crate::replica::MoveFigures;
 use crate::shared::Shared;
 use crate::tls::{PORTS, Port, Report, Tls};

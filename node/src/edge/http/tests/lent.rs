@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::slow::until_closed;
 use super::*;
-use crate::edge::http::lending::{Detached, Lender, Lending, seats};
+use crate::edge::http::connection_migration::{Detached, Lender, Lending, seats};
 use crate::edge::http::server::{Accept, LIGHT_RUN};
 use crate::remote::{Remote, Shown};
 

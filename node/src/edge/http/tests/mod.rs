@@ -34,6 +34,7 @@ use super::api::Api;
 use super::limits::HttpLimits;
 use super::server::Server;
 use super::stats::HttpStats;
+use crate::backpressure::{Pressure, PressureStats, Share, Shares};
 use crate::coordinator::{
     Acks, Coordinator, DeleteOutcome, DeleteRequest, Durability, GetOutcome, GetRequest,
     KeysRequest, PutOutcome, PutRequest, RequestError, Showing, Tell,
@@ -41,7 +42,6 @@ use crate::coordinator::{
 use crate::coordinator::{ListPage, ListRequest, ListedKey};
 use crate::edge::access::Access;
 use crate::edge::access::failures::Port;
-use crate::pressure::{Pressure, PressureStats, Share, Shares};
 use crate::remote::Remote;
 
 const NOW_MS: u64 = 784_111_777_000;

@@ -239,7 +239,7 @@ fn a_power_cut_under_four_writers_loses_nothing_acknowledged() {
             for (number, count) in acknowledged.iter().flatten() {
                 let found = rig.get(*number).unwrap().expect("it was acknowledged");
                 assert!(
-                    crate::sealed::u64_at(&found.iter().rev().copied().collect::<Vec<_>>(), 0)
+                    crate::envelope::u64_at(&found.iter().rev().copied().collect::<Vec<_>>(), 0)
                         >= *count
                 );
             }

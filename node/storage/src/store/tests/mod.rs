@@ -21,7 +21,7 @@ mod unreadable;
 
 use super::*;
 use crate::disk::MemoryDisk;
-use crate::guard::lock;
+use crate::locks::lock;
 use crate::maintenance::{Lane, Manual};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -80,7 +80,7 @@ impl Observer for Mirror {
         let mut rest = checkpoint.and_then(|state| state.get(1..)).unwrap_or_default();
         let mut part = || {
             let (length, tail) = rest.split_at_checked(4)?;
-            let (part, tail) = tail.split_at(crate::sealed::u32_at(length, 0) as usize);
+            let (part, tail) = tail.split_at(crate::envelope::u32_at(length, 0) as usize);
             rest = tail;
             Some(part.to_vec())
         };

@@ -196,15 +196,15 @@ fn a_log_with_nothing_sound_behind_the_damage_is_salvaged_too() {
         let bytes = disk.content(&segment).unwrap();
         let mut at = 36;
         for _ in 0..kept {
-            at += 21 + crate::sealed::u32_at(&bytes, at + 4) as usize;
+            at += 21 + crate::envelope::u32_at(&bytes, at + 4) as usize;
         }
         let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
         let mut bad = bytes.clone();
         bad[at..=end].iter_mut().for_each(|byte| *byte ^= 0x55);
         disk.plant(&segment, &bad);
         // A second segment says that the first was complete once.
-        let head = crate::sealed::Kind { magic: *b"KVLOG\0\0\n", version: 1 };
-        let head = crate::sealed::seal(&head, 2, &7u64.to_le_bytes());
+        let head = crate::envelope::Kind { magic: *b"KVLOG\0\0\n", version: 1 };
+        let head = crate::envelope::seal(&head, 2, &7u64.to_le_bytes());
         disk.plant(&segment.with_file_name("0000000000000002.log"), &head);
         let told = salvage(dir(), Arc::new(disk.clone()), false).unwrap();
         assert_eq!((told.records, told.missing, told.lost_ranges), (kept, 6 - kept, 1));

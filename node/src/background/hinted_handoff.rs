@@ -1,0 +1,292 @@
+//! Hand-back: brings what this node kept for others to the owners of the day.
+//!
+//! One worker of the node runs it, and looks at a shelf when its owners or entries changed since it was last looked
+//! at ([`Agenda`]). A stand-in copy goes to every owner of its partition and
+//! is deleted when all of them stored it under one version of the entry ([`HandBack`]); a hint sends
+//! what this owner holds itself. Each answer says how long to pause: the receiver sets the pace.
+//!
+//! Nothing is handed back while this node serves no data: what it keeps may be of an older state.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::{self, StreamExt};
+use kvasir_core::hinted_handoff::HandBack;
+use kvasir_core::id::NodeId;
+use kvasir_core::ring::Durability;
+use kvasir_core::version::{Record, SiblingSet};
+use kvasir_storage::TableKey;
+use tokio::time::Instant;
+
+use super::handoff_schedule::{AGAIN, Agenda, Look};
+use crate::peer::{Peers, Refusal, Reply, Request, Route};
+use crate::planted::Bug;
+use crate::replica::hint_store::{Entry, Hint, unstamped};
+use crate::replica::{Formed, Replica, Shelf, StandIns, View, Views};
+
+/// Between two looks at whether anything changed.
+const ROUND: Duration = Duration::from_millis(500);
+/// Longest wait for one answer.
+const ANSWER: Duration = Duration::from_secs(5);
+/// Entries on their way at once.
+const AT_ONCE: usize = 16;
+/// Copies of which it is remembered who stored them; beyond that some are sent once more.
+const REMEMBERED: usize = 65_536;
+
+/// The loop and what it works with.
+pub struct HandingBack {
+    /// The local side, for hints and for copies that this node came to own.
+    pub replica: Arc<Replica>,
+    /// What is kept for others.
+    pub standins: Arc<StandIns>,
+    /// Document and member list.
+    pub views: Arc<Views>,
+    /// Connections of the worker that runs this.
+    pub peers: Rc<Peers>,
+    /// A hint this old is dropped.
+    pub hints_max_age: Duration,
+}
+
+/// By what it is decided whom anything is given to.
+#[derive(Debug, Default, PartialEq)]
+struct Around {
+    epoch: u64,
+    up: Vec<NodeId>,
+}
+
+/// One pass: who did not answer in it, whether this node's own disk failed, and how far each copy has come.
+struct Pass<'a> {
+    view: &'a View,
+    formed: &'a Formed,
+    silent: RefCell<BTreeSet<NodeId>>,
+    failed: Cell<bool>,
+    gave: Cell<bool>,
+    copies: &'a RefCell<BTreeMap<TableKey, HandBack>>,
+}
+
+impl HandingBack {
+    /// Runs until the node stops.
+    pub async fn run(self) {
+        while let Err(error) = self.standins.count().await {
+            tracing::warn!(%error, "what was kept for others could not be counted: nothing is kept or handed back");
+            self.standins.shelves().not_counted(error.to_string());
+            tokio::time::sleep(AGAIN).await;
+        }
+        if self.replica.planted().leaves_it_to_trees() {
+            return;
+        }
+        let (mut agenda, mut around) = (Agenda::default(), None);
+        let copies = RefCell::new(BTreeMap::new());
+        loop {
+            tokio::time::sleep(ROUND).await;
+            agenda.put(self.standins.shelves().take_changed(), Instant::now());
+            while let Some((view, formed)) = self.serving() {
+                let now = Around {
+                    epoch: formed.ring.epoch(),
+                    up: view.members.keys().copied().filter(|n| view.rank(*n) < 2).collect(),
+                };
+                if around.as_ref() != Some(&now) {
+                    agenda.anew(self.standins.shelves().filled(), Instant::now());
+                    around = Some(now);
+                }
+                let Some(shelf) = agenda.next(Instant::now()) else { break };
+                let (silent, failed, gave) = Default::default();
+                let (view, formed, copies) = (&*view, &*formed, &copies);
+                let pass = Pass { view, formed, silent, failed, gave, copies };
+                let through = self.shelf(&pass, shelf).await;
+                let empty = !self.standins.shelves().is_filled(shelf);
+                let look = Look { through, gave: pass.gave.get(), empty };
+                agenda.looked(shelf, look, Instant::now());
+            }
+        }
+    }
+
+    /// The view, while this node serves data.
+    fn serving(&self) -> Option<(Arc<View>, Arc<Formed>)> {
+        let view = self.views.load();
+        let formed = view.formed.clone().filter(|_| view.retired.is_none())?;
+        Some((view, formed))
+    }
+
+    /// Looks at everything on a shelf. False if something is worth trying again soon.
+    async fn shelf(&self, pass: &Pass<'_>, shelf: Shelf) -> bool {
+        let mut from = None;
+        loop {
+            let chunk = match self.standins.piece(shelf, from.as_ref()).await {
+                Ok(chunk) => chunk,
+                Err(error) => {
+                    tracing::warn!(%error, "what is kept for others could not be read");
+                    return false;
+                }
+            };
+            let each = |(key, value)| self.entry(pass, key, value);
+            let work = stream::iter(chunk.entries).for_each_concurrent(AT_ONCE, each);
+            work.await;
+            match chunk.next {
+                Some(next) => from = Some(next),
+                None => return pass.silent.borrow().is_empty() && !pass.failed.get(),
+            }
+        }
+    }
+
+    async fn entry(&self, pass: &Pass<'_>, key: TableKey, value: Bytes) {
+        let done = match Entry::of(&key) {
+            Some(Entry::Copy) => self.copy(pass, &key, value).await,
+            Some(Entry::Hint { target, of }) => self.hint(pass, (&key, value), target, &of).await,
+            None => {
+                tracing::warn!("an entry that this version does not know is kept for another node");
+                return;
+            }
+        };
+        if let Err(error) = done {
+            // A disk that is full or fails for a while is no reason to keep it for ever.
+            pass.failed.set(true);
+            tracing::warn!(error, "something that is kept for another node stays where it is");
+        }
+    }
+
+    /// One stand-in copy.
+    async fn copy(&self, pass: &Pass<'_>, key: &TableKey, value: Bytes) -> Result<(), String> {
+        let record = Record::decode_shared(&unstamped(&value).1).map_err(|e| e.to_string())?;
+        let Some((route, owners)) = pass.owners(key) else { return Ok(()) };
+        let (entry, print) = ((route.version, route.entry_hash), fingerprint(&record.set));
+        let missing = {
+            let mut copies = pass.copies.borrow_mut();
+            if copies.len() >= REMEMBERED && !copies.contains_key(key) {
+                copies.pop_first();
+            }
+            copies.entry(key.clone()).or_default().missing(entry, print, &owners)
+        };
+        for owner in missing {
+            if self.give(pass, route, key, &record.set, owner).await
+                && let Some(copy) = pass.copies.borrow_mut().get_mut(key)
+                && copy.is_under(entry, print)
+            {
+                copy.stored(owner);
+            }
+        }
+        let mut complete =
+            pass.copies.borrow().get(key).is_some_and(|copy| copy.complete(entry, print, &owners));
+        if self.replica.planted().is(Bug::EraseBeforeAck) {
+            complete = true;
+        }
+        if complete {
+            pass.copies.borrow_mut().remove(key);
+            if self.standins.erase_copy(key, value).await.map_err(|e| e.to_string())? {
+                self.standins.shelves().copies_handed_back.fetch_add(1, Relaxed);
+            }
+        }
+        Ok(())
+    }
+
+    /// One hint: the target is sent what this node holds, if both still own the key.
+    async fn hint(
+        &self,
+        pass: &Pass<'_>,
+        (key, value): (&TableKey, Bytes),
+        target: NodeId,
+        of: &TableKey,
+    ) -> Result<(), String> {
+        let hint = Hint::decode(&value).ok_or("an unreadable hint")?;
+        let Some((route, owners)) = pass.owners(of) else { return Ok(()) };
+        let age = self.replica.now_ms().saturating_sub(hint.since_ms);
+        let old = u128::from(age) > self.hints_max_age.as_millis();
+        let both = owners.contains(&target) && owners.contains(&pass.view.me);
+        let mut handed_back = false;
+        if both && !old {
+            let set = self.replica.read(of).await.map_err(|e| e.to_string())?;
+            handed_back = self.give(pass, route, of, &set, target).await;
+            if !handed_back {
+                return Ok(());
+            }
+        }
+        if self.standins.erase_hint(key, value).await.map_err(|e| e.to_string())? {
+            let shelves = self.standins.shelves();
+            if handed_back {
+                shelves.hints_handed_back.fetch_add(1, Relaxed);
+            } else if both {
+                shelves.hints_expired.fetch_add(1, Relaxed);
+            }
+        }
+        Ok(())
+    }
+
+    /// Has an owner store a set durably; false if it did not, as far as is known.
+    async fn give(
+        &self,
+        pass: &Pass<'_>,
+        route: Route,
+        key: &TableKey,
+        set: &SiblingSet,
+        owner: NodeId,
+    ) -> bool {
+        if owner == pass.view.me {
+            return self.take(key, set, pass.view.generation).await;
+        }
+        let Some(address) = pass.view.reachable(owner) else { return false };
+        if pass.silent.borrow().contains(&owner) {
+            return false;
+        }
+        let request = Request::HandBack {
+            bucket: Bytes::copy_from_slice(key.bucket()),
+            key: Bytes::copy_from_slice(key.key()),
+            set: set.encode().into(),
+        };
+        let deadline = Instant::now() + ANSWER;
+        // What is kept was read after the view was taken.
+        let head = (Some(route), pass.view.generation);
+        let answer = self.peers.call_stamped(owner, address, head, &request, deadline).await;
+        match answer.map(|answer| answer.reply) {
+            Ok(Reply::HandedBack { pause_ms }) => {
+                pass.gave.set(true);
+                tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+                true
+            }
+            Ok(Reply::Refused(Refusal::Overloaded { retry_after_ms })) => {
+                pass.silent.borrow_mut().insert(owner);
+                tokio::time::sleep(Duration::from_millis(retry_after_ms.min(2_000))).await;
+                false
+            }
+            other => {
+                tracing::debug!(%owner, ?other, "a hand-back did not get through");
+                pass.silent.borrow_mut().insert(owner);
+                false
+            }
+        }
+    }
+
+    /// This node came to own what it had kept for another.
+    async fn take(&self, key: &TableKey, set: &SiblingSet, stamp: u64) -> bool {
+        match self.replica.merge(key, set.clone(), stamp, Durability::Group).await {
+            Ok(applied) => applied.durable.await.is_ok(),
+            Err(error) => {
+                tracing::warn!(%error, "a stand-in copy of this node's own data was not merged");
+                false
+            }
+        }
+    }
+}
+
+impl Pass<'_> {
+    /// The entry of a key's partition, and everybody who stores its writes. None while one of its slots
+    /// has nobody to take a copy over: then the copy waits.
+    fn owners(&self, key: &TableKey) -> Option<(Route, Vec<NodeId>)> {
+        let ring = &self.formed.ring;
+        let partition = ring.document().partition_of(key.hash());
+        let (version, entry_hash) = ring.version(partition)?;
+        if ring.seats(partition).iter().any(|seat| seat.writers.is_empty()) {
+            return None;
+        }
+        let owners = ring.owners(partition).iter().map(|owner| owner.node).collect();
+        Some((Route { partition, version, entry_hash }, owners))
+    }
+}
+
+fn fingerprint(set: &SiblingSet) -> u128 {
+    u128::from_be_bytes(set.digest().0)
+}

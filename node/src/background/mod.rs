@@ -1,0 +1,17 @@
+//! What keeps the replicas whole, on one of the workers: stand-in copies go back ([`hinted_handoff`]), partitions that move
+//! are copied ([`streaming`]), replicas are compared ([`anti_entropy`], [`merkle_scrub`]), deletes end ([`reclaim`]).
+
+pub mod anti_entropy;
+pub mod anti_entropy_state;
+pub mod handoff_schedule;
+pub mod hinted_handoff;
+pub mod merkle_scrub;
+pub mod reclaim;
+pub mod streaming;
+
+pub use anti_entropy::AntiEntropy;
+pub use anti_entropy_state::{RepairFigures, Repairs};
+pub use hinted_handoff::HandingBack;
+pub use merkle_scrub::TreeScrub;
+pub use reclaim::{ReclaimFigures, Reclaiming};
+pub use streaming::Copying;

@@ -1,0 +1,303 @@
+//! Commands that clients of one worker send at the same moment, worked on as one request.
+//!
+//! The first of them begins a batch. What other clients sent is read in the same turn of the worker, and joins it before it
+//! begins: so a batch is large when there is much to do, and nobody waits for one when there is not. Commands on one key
+//! follow each other as one write, whoever sent them. Each client is answered when its own keys are done.
+//!
+//! What a key shows is counted as soon as it is there, as an answer that its client has not read. Where such answers fill the
+//! memory meant for them, the value is dropped and its command refused: a batch takes no more than single requests do.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, HashMap};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use kvasir_core::version::{Step, Told};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::codec::Answer;
+use super::keys::Planned;
+use crate::backpressure::{Permit, Unread};
+use crate::coordinator::{Caller, Coordinator, Few, KeysRequest, RequestError};
+use crate::edge::admission::Gate;
+
+/// Keys after which a batch begins without waiting for more: all that it works on still fits into the cache of a core.
+const KEYS_MAX: usize = 128;
+
+/// The batches of one worker that have not begun, by bucket.
+pub struct Gather<C> {
+    coordinator: Rc<C>,
+    gate: Gate,
+    waiting: RefCell<BTreeMap<Bytes, Batch>>,
+}
+
+#[derive(Default)]
+struct Batch {
+    /// What is to be done with each key, in the order in which they came.
+    keys: Vec<(Bytes, Few<Step>)>,
+    /// For each key, which steps of which commands that is.
+    origins: Vec<Few<Origin>>,
+    /// Where a key stands in both.
+    places: HashMap<Bytes, usize>,
+    clients: Vec<Client>,
+}
+
+/// Where a step comes from: the numbers of the client, its command, and the step in that.
+#[derive(Clone, Copy)]
+struct Origin {
+    client: usize,
+    command: usize,
+    step: usize,
+}
+
+/// One that waits for its answers.
+struct Client {
+    commands: Vec<Command>,
+    /// Keys that are not done.
+    open: usize,
+    /// What its answers show.
+    shown: Rc<Unread>,
+    reply: Option<Reply>,
+}
+
+type Reply = (oneshot::Sender<Vec<Answer>>, Permit);
+
+struct Command {
+    answer: Box<dyn FnOnce(Few<Told>) -> Answer>,
+    writes: bool,
+    told: Few<Option<Told>>,
+    failed: Option<Answer>,
+}
+
+impl<C: Coordinator + 'static> Gather<C> {
+    /// Nothing waits yet.
+    pub fn new(coordinator: Rc<C>, gate: Gate) -> Rc<Self> {
+        Rc::new(Self { coordinator, gate, waiting: RefCell::default() })
+    }
+
+    /// Runs commands that a client sent together; one answer for each. What they show is counted in `shown`. What was begun
+    /// goes on when nobody waits any more.
+    pub async fn run(
+        self: &Rc<Self>,
+        bucket: &Bytes,
+        commands: Vec<Planned>,
+        permit: Permit,
+        (deadline, shown): (Instant, &Rc<Unread>),
+    ) -> Vec<Answer> {
+        let (reply, answers) = oneshot::channel();
+        let client = Client::new(shown.clone(), (reply, permit));
+        self.join(bucket, commands, client, deadline);
+        answers.await.unwrap_or_default()
+    }
+
+    /// Adds commands to the batch that has not begun, or begins one.
+    fn join(
+        self: &Rc<Self>,
+        bucket: &Bytes,
+        commands: Vec<Planned>,
+        client: Client,
+        deadline: Instant,
+    ) {
+        let (this, bucket) = (self.clone(), bucket.clone());
+        let mut waiting = self.waiting.borrow_mut();
+        let batch = waiting.entry(bucket.clone()).or_default();
+        let is_first = batch.clients.is_empty();
+        batch.add(commands, client);
+        if batch.keys.len() >= KEYS_MAX {
+            if let Some(batch) = waiting.remove(&bucket) {
+                tokio::task::spawn_local(this.work(bucket, batch, deadline));
+            }
+        } else if is_first {
+            // It has its turn after all clients whose commands have arrived by now.
+            tokio::task::spawn_local(async move {
+                let batch = this.waiting.borrow_mut().remove(&bucket);
+                if let Some(batch) = batch {
+                    this.work(bucket, batch, deadline).await;
+                }
+            });
+        }
+    }
+
+    async fn work(self: Rc<Self>, bucket: Bytes, batch: Batch, deadline: Instant) {
+        let Batch { keys, origins, clients, .. } = batch;
+        let clients = RefCell::new(clients);
+        let request = KeysRequest { caller: Caller::Nobody, bucket, keys, deadline };
+        let tell = |at: usize, outcome| {
+            told(&mut clients.borrow_mut(), &origins[at], outcome, &self.gate);
+        };
+        self.coordinator.keys(request, &tell).await;
+    }
+}
+
+impl Batch {
+    fn add(&mut self, commands: Vec<Planned>, mut sender: Client) {
+        let client = self.clients.len();
+        sender.commands.reserve_exact(commands.len());
+        if client == 1 {
+            // Where a second client comes in one turn, many do.
+            let more = KEYS_MAX.min(32 * commands.len());
+            self.keys.reserve(more);
+            self.origins.reserve(more);
+            self.places.reserve(more);
+        }
+        for (command, Planned { steps, answer }) in commands.into_iter().enumerate() {
+            let writes = steps.iter().any(|(_, step)| !step.what.looks());
+            let told = steps.iter().map(|_| None).collect();
+            sender.commands.push(Command { answer, writes, told, failed: None });
+            for (number, (key, step)) in steps.into_iter().enumerate() {
+                let at = *self.places.entry(key).or_insert_with_key(|key| {
+                    self.keys.push((key.clone(), Few::new()));
+                    self.origins.push(Few::new());
+                    self.keys.len() - 1
+                });
+                let (steps, origins) = (&mut self.keys[at].1, &mut self.origins[at]);
+                sender.open += usize::from(origins.last().is_none_or(|last| last.client != client));
+                steps.push(step);
+                origins.push(Origin { client, command, step: number });
+            }
+        }
+        sender.answer_if_done();
+        self.clients.push(sender);
+    }
+}
+
+/// A key is done: notes what its steps told, and answers every client that has none left.
+fn told(
+    clients: &mut [Client],
+    origins: &[Origin],
+    outcome: Result<Few<Told>, RequestError>,
+    gate: &Gate,
+) {
+    let mut told = outcome.map(Few::into_iter).map_err(Answer::from);
+    for (number, origin) in origins.iter().enumerate() {
+        let client = &mut clients[origin.client];
+        let command = &mut client.commands[origin.command];
+        match &mut told {
+            Ok(told) => {
+                let one = told.next();
+                let bytes = one.as_ref().map_or(0, Told::bytes) as u64;
+                // What a write replaced is gone: it is told in any case.
+                let room = if bytes > 0 && !command.writes { gate.may_tell() } else { Ok(()) };
+                match room {
+                    Ok(()) => {
+                        client.shown.add(bytes);
+                        command.told[origin.step] = one;
+                    }
+                    Err(full) => command.failed = Some(full.into()),
+                }
+            }
+            Err(answer) => {
+                let known = command.failed.take().filter(is_unknown);
+                command.failed = known.or_else(|| Some(answer.clone()));
+            }
+        }
+        if origins.get(number + 1).is_none_or(|next| next.client != origin.client) {
+            client.open -= 1;
+            client.answer_if_done();
+        }
+    }
+}
+
+impl Client {
+    fn new(shown: Rc<Unread>, reply: Reply) -> Self {
+        Self { commands: Vec::new(), open: 0, shown, reply: Some(reply) }
+    }
+
+    fn answer_if_done(&mut self) {
+        let Some((reply, _permit)) = self.reply.take_if(|_| self.open == 0) else { return };
+        let answers = std::mem::take(&mut self.commands).into_iter().map(Command::answer).collect();
+        // Who sent them may have gone.
+        let _ = reply.send(answers);
+    }
+}
+
+impl Command {
+    fn answer(self) -> Answer {
+        let told: Few<Told> = self.told.into_iter().flatten().collect();
+        match self.failed {
+            Some(failed) => partly(failed, self.writes && !told.is_empty()),
+            None => (self.answer)(told),
+        }
+    }
+}
+
+fn is_unknown(answer: &Answer) -> bool {
+    matches!(answer, Answer::Error(why) if why.starts_with("UNKNOWN"))
+}
+
+/// What a command is told that failed at one of its keys, and may have written others: then nothing says that it can be
+/// sent again.
+fn partly(failed: Answer, wrote: bool) -> Answer {
+    match failed {
+        Answer::Error(why) if wrote && !why.starts_with("UNKNOWN") => {
+            Answer::Error(format!("UNKNOWN some keys were written and one was not: {why}"))
+        }
+        failed => failed,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::backpressure::{Pressure, Share, Shares};
+    use crate::edge::admission::several;
+    use crate::edge::redis::table::{Run, find};
+
+    fn planned(words: &str) -> Planned {
+        let args: Vec<Bytes> =
+            words.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
+        match find(&args[0]).expect("a command").run {
+            Run::Keys(plan) => plan(&args, 0).unwrap_or_else(|why| panic!("{words}: {why:?}")),
+            Run::Session => panic!("{words} has no keys"),
+        }
+    }
+
+    #[test]
+    fn one_batch_shows_no_more_than_there_is_room_for() {
+        let share = Share { count: 64, bytes: 0 };
+        let (shares, stats) = (Shares::new(share, share), Arc::default());
+        let pressure = Pressure::new(shares, Duration::from_secs(1), stats);
+        let gate = Gate::new(pressure.clone(), 1_000);
+        let unread = || pressure.answers().load(std::sync::atomic::Ordering::Relaxed);
+        let (reply, mut answers) = oneshot::channel();
+        let shown = Rc::new(Unread::of(pressure.answers()));
+        let permit = gate.enter(several(4)).expect("nothing is in work");
+        let mut batch = Batch::default();
+        let commands = ["GET a", "GET b", "GETDEL c", "EXISTS d"].map(planned).into();
+        batch.add(commands, Client::new(shown.clone(), (reply, permit)));
+        for ((_, steps), origins) in batch.keys.iter().zip(&batch.origins) {
+            let value = steps[0].shows.then(|| Bytes::from(vec![b'v'; 1_000]));
+            let told = Told { present: true, value, done: true, length: 1_000, ..Told::default() };
+            super::told(&mut batch.clients, origins, Ok([told].into()), &gate);
+        }
+        let answers = answers.try_recv().expect("all keys are done");
+        let refused =
+            |answer: &Answer| matches!(answer, Answer::Error(why) if why.starts_with("TRYAGAIN"));
+        let refused: Vec<bool> = answers.iter().map(refused).collect();
+        assert_eq!(refused, [false, true, false, false], "{answers:?}");
+        assert_eq!(unread(), 2_000);
+        drop(shown);
+        assert_eq!(unread(), 2_000, "the batch has it");
+        drop(batch);
+        assert_eq!(unread(), 0);
+    }
+
+    #[test]
+    fn only_what_stored_nothing_may_be_sent_again() {
+        let told = |answer| match answer {
+            Answer::Error(why) => why,
+            other => panic!("{other:?}"),
+        };
+        let again = || Answer::from(RequestError::NotFormed);
+        assert!(told(partly(again(), false)).starts_with("TRYAGAIN nothing was stored"));
+        assert!(told(partly(again(), true)).starts_with("UNKNOWN some keys were written"));
+        let unknown = Answer::from(RequestError::mismatch(true));
+        assert!(
+            is_unknown(&unknown) && told(partly(unknown, true)).starts_with("UNKNOWN the outcome")
+        );
+    }
+}
