@@ -48,7 +48,7 @@ http:
 
 redis:
   # For Redis clients, as 127.0.0.1:6379; null: there is no such port. Without access.file only this machine may reach
-  # it. See node/REDIS.md.
+  # it. See docs/reference/redis.md.
   listen: null
   # Connections of each worker; more are refused. Values, deadlines and memory are bounded as under http.
   connections_max: 1024
@@ -86,7 +86,7 @@ tls:
 
 access:
   # File with users, their tokens and rights, read again when it changes; null: every client may read and write. See
-  # node/ACCESS.md.
+  # docs/operate/access.md.
   file: null
   # Whether tokens are taken on plain connections that come from other machines, where others can read them.
   allow_plain: false

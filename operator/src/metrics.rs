@@ -1,4 +1,4 @@
-//! What the operator counts about itself; `operator/METRICS.md` lists every name.
+//! What the operator counts about itself; `docs/reference/operator-metrics.md` lists every name.
 //!
 //! No label names a cluster or a node: a person with a thousand clusters must not get a thousand
 //! series from each. What a cluster is like stands in its conditions and in its nodes' metrics. Only a
@@ -186,7 +186,7 @@ mod tests {
         metrics.took("Apply", Some("Changed"));
         metrics.set_schedule(("ns", "nightly"), "demo", Some(7), true);
         let page = metrics.page().unwrap();
-        let list = include_str!("../METRICS.md");
+        let list = include_str!("../../docs/reference/operator-metrics.md");
         let on_page = page.lines().filter_map(|line| line.strip_prefix("# TYPE "));
         let mut on_page: Vec<&str> = on_page.filter_map(|line| line.split(' ').next()).collect();
         on_page.retain(|name| name.starts_with("kvasir_"));

@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn the_files_on_the_page_are_good() {
-        let page = include_str!("../../ACCESS.md");
+        let page = include_str!("../../../docs/operate/access.md");
         let blocks: Vec<&str> =
             page.split("```").filter(|block| block.starts_with("yaml")).collect();
         assert_eq!(blocks.len(), 2);

@@ -1,4 +1,4 @@
-//! `node/ADMIN_API.md` and the types of the admin API say the same.
+//! `docs/reference/admin.md` and the types of the admin API say the same.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use kvasir_core::admin_api::{
     ReplicaRead, Status,
 };
 
-const PAGE: &str = include_str!("../../ADMIN_API.md");
+const PAGE: &str = include_str!("../../../docs/reference/admin.md");
 
 /// Rows of the tables whose header begins with this cell, as trimmed cells.
 fn rows(first_cell: &str) -> Vec<Vec<&'static str>> {

@@ -7,7 +7,7 @@
 //!
 //! It also keeps what no table says: the range drops that tables may still have to be rid of, and the
 //! ranges of which changes were lost with a damaged file. These ranges are the store's persistent mark
-//! that its replica needs repair. Body: FORMAT.md.
+//! that its replica needs repair. Body: docs/internals/storage-format.md.
 
 use crate::disk::Disk;
 use crate::envelope::{self, Kind, u32_at, u64_at};

@@ -108,7 +108,7 @@ fn the_report_never_keeps_an_earlier_success() {
 #[test]
 fn backups_of_0_6_are_usable_and_never_expire() {
     let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixture/backup-0.6");
-    let page = readme("node/BACKUP.md");
+    let page = readme("docs/operate/backup.md");
     let by_hand = shell(&page).pop().unwrap();
     with_cluster(&format!(
         r#"

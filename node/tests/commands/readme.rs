@@ -82,7 +82,7 @@ fn both_languages_have_the_same_headings_and_code() {
 fn the_files_that_it_points_to_are_there() {
     let pages = ["ARCHITECTURE", "CLI", "GUIDE", "HTTP_API", "PROMISES"];
     let pages = pages.map(|page| format!("node/{page}.md"));
-    let outside = ["README.md", "README.ko.md", "tests/GUIDE.md"];
+    let outside = ["README.md", "README.ko.md", "docs/internals/testing.md"];
     for name in outside.into_iter().chain(pages.iter().map(String::as_str)) {
         let (text, page) = (readme(name), top().join(name));
         for link in text.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next()) {
@@ -133,8 +133,9 @@ fn the_first_command_brings_up_three_nodes_and_the_first_curl_works() {
 
 #[test]
 fn the_command_line_does_what_is_shown() {
-    let script =
-        shell(&readme("node/CLI.md")).join("\n").replace("cargo install", ": cargo install");
+    let script = shell(&readme("docs/reference/cli.md"))
+        .join("\n")
+        .replace("cargo install", ": cargo install");
     let said = text_of(&run_against_dev(&script));
     assert!(said.contains("SAFE"), "{said}");
     assert!(said.contains("imported 2 pairs"), "{said}");

@@ -40,7 +40,7 @@ pub fn run(script: &str) -> String {
 
 /// The commands under a heading of the guide.
 fn guide(heading: &str) -> String {
-    let page = readme("node/GUIDE.md");
+    let page = readme("docs/operate/nodes.md");
     shell(page.split("\n## ").find(|section| section.starts_with(heading)).unwrap())
         .concat()
         .trim_end()

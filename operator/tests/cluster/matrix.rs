@@ -89,7 +89,7 @@ impl Change {
     }
 
     /// Does it make no StatefulSet? The request that makes one is known to do harm where it comes late
-    /// (the one gap that `ARCHITECTURE.md` names): its successor does not grow the cluster meanwhile.
+    /// (the one gap that `docs/internals/operator.md` names): its successor does not grow the cluster meanwhile.
     fn may_be_followed(&self) -> bool {
         !self.before.is_empty() && !self.name.starts_with("a rack")
     }

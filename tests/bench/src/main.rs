@@ -3,7 +3,7 @@
 //! its first word: three nodes of Kvasir beside three of etcd.
 //!
 //! `--quick` is one run over little data, for those who work on the engine; without it the table of
-//! RESULTS.md is made. `--help` names the rest.
+//! docs/benchmarks.md is made. `--help` names the rest.
 
 mod cluster;
 mod data;

@@ -9,7 +9,7 @@ const ADDED: &[&str] = &["namespace", "pod", "kvasir_dev_cluster", "le"];
 
 /// The same of the operator's page, which has the labels in braces behind the name.
 fn of_the_operator() -> BTreeMap<String, BTreeSet<String>> {
-    let page = text(&charts().join("../operator/METRICS.md"));
+    let page = text(&charts().join("../docs/reference/operator-metrics.md"));
     let names = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
     let read = |name: &str| {
         let (name, labels) = name.split_once('{').unwrap_or((name, ""));
@@ -21,7 +21,7 @@ fn of_the_operator() -> BTreeMap<String, BTreeSet<String>> {
 
 /// Name -> labels, from the page that lists every metric of a node.
 fn listed() -> BTreeMap<String, BTreeSet<String>> {
-    let page = text(&charts().join("../node/METRICS.md"));
+    let page = text(&charts().join("../docs/reference/metrics.md"));
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `"));
     let cells = rows.map(|row| row.split('|').map(|cell| cell.replace('`', "").trim().to_string()));
     let mut found = BTreeMap::new();
@@ -66,7 +66,7 @@ fn named(text: &str) -> Vec<(String, BTreeSet<String>)> {
 #[test]
 fn every_metric_that_is_asked_for_exists_with_its_labels() {
     let mut listed = listed();
-    assert!(listed.len() > 50, "METRICS.md was not read: {listed:?}");
+    assert!(listed.len() > 50, "docs/reference/metrics.md was not read: {listed:?}");
     listed.extend(of_the_operator());
     for (file, least) in [("templates/prometheusrule.yaml", 15), ("files/dashboard.json", 20)] {
         let asked = named(&text(&charts().join("kvasir-cluster").join(file)));

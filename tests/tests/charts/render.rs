@@ -165,7 +165,7 @@ fn given(rules: &Value) -> Rights {
 
 /// The rights that the operator needs, from the table of its own page.
 fn needed() -> Rights {
-    let page = text(&charts().join("../operator/ARCHITECTURE.md"));
+    let page = text(&charts().join("../docs/internals/operator.md"));
     let table =
         page.split("| group | resource | verbs | for |").nth(1).expect("the table of rights");
     let rows = table.lines().skip(2).take_while(|line| line.starts_with('|'));

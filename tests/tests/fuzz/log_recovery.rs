@@ -1,5 +1,5 @@
 //! The commit log that an open finds. It opens or refuses by name; what it serves is what a reader written
-//! from `FORMAT.md` alone finds in the segment; a second open finds the same; and what refuses as
+//! from `docs/internals/storage-format.md` alone finds in the segment; a second open finds the same; and what refuses as
 //! damaged can be salvaged.
 
 use std::collections::BTreeMap;

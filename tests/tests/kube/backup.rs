@@ -1,5 +1,5 @@
 //! A cluster is backed up into an S3 bucket under load and lost with its volumes, and a larger one begins with the backup: by
-//! the manifests of `operator/GUIDE.md`, changed only in where the storage is and how large nodes are here.
+//! the manifests of `docs/operate/kubernetes.md`, changed only in where the storage is and how large nodes are here.
 //! The new cluster, its schedule, a backup and its applications are applied at once, as GitOps does.
 
 use std::cell::Cell;
@@ -68,7 +68,8 @@ impl Drop for Storage {
 
 /// The objects that the guide shows for backups, with this storage.
 fn shown(storage: &Storage) -> BTreeMap<String, Value> {
-    let page = std::fs::read_to_string(top().join("operator/GUIDE.md")).expect("it is there");
+    let page =
+        std::fs::read_to_string(top().join("docs/operate/kubernetes.md")).expect("it is there");
     let section = page.split("\n## ").find(|section| section.starts_with("Back up and restore"));
     let blocks = section.expect("the section").split("```").skip(1).step_by(2);
     let objects = blocks.filter_map(|block| block.strip_prefix("yaml\n"));

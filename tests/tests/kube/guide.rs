@@ -1,4 +1,4 @@
-//! The way of a new administrator: every shell line of `operator/GUIDE.md`, as it stands there and in that order,
+//! The way of a new administrator: every shell line of `docs/operate/kubernetes.md`, as it stands there and in that order,
 //! while clients read and write.
 
 use std::time::{Duration, Instant};
@@ -55,7 +55,8 @@ fn every_line_of_the_guide_does_what_it_says() {
     let scenario = Scenario::new("kvasir-guide");
     definition_is_gone();
     let shell = Shell::new(&scenario);
-    let page = std::fs::read_to_string(top().join("operator/GUIDE.md")).expect("it is there");
+    let page =
+        std::fs::read_to_string(top().join("docs/operate/kubernetes.md")).expect("it is there");
     let kvc = Kvc { scenario: &scenario, name: "demo".to_string() };
     let mut load = None;
     let mut titles = Vec::new();

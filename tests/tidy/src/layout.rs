@@ -11,6 +11,7 @@ const TOP: &[&str] = &[
     "charts",
     "crds",
     "tests",
+    "docs",
     "README.md",
     "README.ko.md",
     "LICENSE",

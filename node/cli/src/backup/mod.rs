@@ -1,6 +1,6 @@
 //! `kvasir backup`: a cluster into files, and back into any other.
 //!
-//! What a backup promises, and how to rehearse a restore, stands in BACKUP.md. How it lies in its place: `manifest.rs`.
+//! What a backup promises, and how to rehearse a restore, stands in docs/operate/backup.md. How it lies in its place: `manifest.rs`.
 
 mod begin;
 mod catalog;

@@ -1,6 +1,6 @@
 //! The admin API in types: what a node, the command line and the operator say to each other.
 //!
-//! The node answers these on its admin port; `node/ADMIN_API.md` is the same in prose, and a test
+//! The node answers these on its admin port; `docs/reference/admin.md` is the same in prose, and a test
 //! holds the two together. JSON fields are camelCase. Requests refuse unknown fields, so that a
 //! misspelt option is an error instead of a silent default; answers may grow fields, and readers
 //! ignore those that they do not know. Every error is a [`Problem`] with a stable `code`.

@@ -1,6 +1,6 @@
 //! The routes of the admin port, in one table.
 //!
-//! `node/ADMIN_API.md` lists each of them (a test compares), the node's router matches on the
+//! `docs/reference/admin.md` lists each of them (a test compares), the node's router matches on the
 //! constants, and clients fill in the names in braces with [`fill`].
 
 /// Liveness of the process; never depends on peers.

@@ -1,7 +1,7 @@
 //! The metrics page, written from plain figures at scrape.
 //!
 //! Nothing counts in Prometheus types: each room keeps plain numbers, and this module is the only one
-//! that knows their metric names. `node/METRICS.md` lists every name; a test holds the two together.
+//! that knows their metric names. `docs/reference/metrics.md` lists every name; a test holds the two together.
 //! Rules: base units, `_total` on counters, small label sets, never a key, value or client address.
 
 mod access;
@@ -38,7 +38,7 @@ pub fn page(figures: &Figures) -> Result<String, prometheus::Error> {
     TextEncoder::new().encode_to_string(&families)
 }
 
-/// The families of this node, in the order of METRICS.md.
+/// The families of this node, in the order of docs/reference/metrics.md.
 fn gather(figures: &Figures) -> Vec<MetricFamily> {
     let mut page = Page(Vec::new());
     page.node(figures);

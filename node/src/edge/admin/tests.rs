@@ -1,4 +1,4 @@
-//! The admin port over a backend that answers from fixed values, and METRICS.md against the page.
+//! The admin port over a backend that answers from fixed values, and docs/reference/metrics.md against the page.
 
 mod access;
 
@@ -586,7 +586,7 @@ fn a_fresh_node_has_a_page() {
 #[test]
 fn every_metric_is_in_metrics_md_and_the_other_way_round() {
     let page = metrics::page(&figures()).unwrap();
-    let text = include_str!("../../../METRICS.md");
+    let text = include_str!("../../../../docs/reference/metrics.md");
     let listed: BTreeMap<String, (String, String)> = text
         .lines()
         .filter_map(|line| line.strip_prefix("| `kvasir_"))
@@ -598,7 +598,7 @@ fn every_metric_is_in_metrics_md_and_the_other_way_round() {
         })
         .collect();
     let on_page = families(&page);
-    assert_eq!(listed, on_page, "left: METRICS.md, right: the page");
+    assert_eq!(listed, on_page, "left: docs/reference/metrics.md, right: the page");
     for (name, (kind, _)) in &on_page {
         assert_eq!(name.ends_with("_total"), kind == "counter", "{name}");
         assert!(!name.contains("_ms") && !name.ends_with("_count"), "{name}");

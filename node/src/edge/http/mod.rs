@@ -7,7 +7,7 @@
 //! the plain structs of [`crate::coordinator::request`], and the writers ([`get`], [`mod@write`],
 //! [`list`], [`batch`]) turn outcomes into answers. Every error is a [`problem::Problem`].
 //!
-//! What clients may ask and what they are answered stands in `HTTP_API.md`; tests of [`problem`] and [`query`] hold
+//! What clients may ask and what they are answered stands in `docs/reference/http.md`; tests of [`problem`] and [`query`] hold
 //! it to the codes and parameters that there are.
 //!
 //! Nothing here decides about replicas, and nothing here is allocated by a length that a client

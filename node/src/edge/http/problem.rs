@@ -330,10 +330,10 @@ mod tests {
 
     #[test]
     fn every_code_is_on_the_page_of_the_client_api() {
-        let page = include_str!("../../../HTTP_API.md");
+        let page = include_str!("../../../../docs/reference/http.md");
         for (code, status, title) in Code::table() {
             let row = format!("| `{code}` | {status} | {title} ");
-            assert!(page.contains(&row), "HTTP_API.md lacks: {row}");
+            assert!(page.contains(&row), "docs/reference/http.md lacks: {row}");
         }
         let rows = page.lines().filter(|line| line.starts_with("| `") && line.contains("` | 4"));
         let known = |row: &str| Code::table().any(|(code, ..)| row.contains(&format!("`{code}`")));

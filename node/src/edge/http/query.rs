@@ -319,9 +319,9 @@ mod tests {
 
     #[test]
     fn every_parameter_is_on_the_page_of_the_client_api() {
-        let page = include_str!("../../../HTTP_API.md");
+        let page = include_str!("../../../../docs/reference/http.md");
         for (name, ..) in NAMES {
-            assert!(page.contains(&format!("`{name}`")), "HTTP_API.md lacks `{name}`");
+            assert!(page.contains(&format!("`{name}`")), "docs/reference/http.md lacks `{name}`");
         }
     }
 

@@ -5,7 +5,7 @@
 //! transaction, leave one write for each key ([`batching`]). [`session`] is one connection and [`auth`] whose it is, [`info`] what a client is told of
 //! the server, [`scan`] goes through all keys, and [`server`] takes connections.
 //!
-//! Database n is the bucket `redis-n`, made when it is used first. What each command promises stands in `REDIS.md`.
+//! Database n is the bucket `redis-n`, made when it is used first. What each command promises stands in `docs/reference/redis.md`.
 
 pub mod auth;
 pub mod batching;

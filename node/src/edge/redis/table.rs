@@ -209,10 +209,10 @@ mod tests {
 
     #[test]
     fn each_is_on_the_page_and_the_page_names_no_other() {
-        let page = include_str!("../../../REDIS.md");
+        let page = include_str!("../../../../docs/reference/redis.md");
         for command in ALL_COMMANDS {
             let name = command.name.to_ascii_uppercase();
-            assert!(page.contains(&format!("`{name}`")), "REDIS.md lacks {name}");
+            assert!(page.contains(&format!("`{name}`")), "docs/reference/redis.md lacks {name}");
         }
     }
 }

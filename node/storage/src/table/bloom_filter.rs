@@ -3,7 +3,7 @@
 //! A split-block Bloom filter (Putze, Sanders, Singler 2007; the shape Apache Parquet fixed in its
 //! format description): the filter is a row of 32-byte blocks; a key's 64-bit hash picks one block with
 //! its upper half and one bit in each of the block's eight words with its lower half. We use it because
-//! its bit layout is a few lines that stand in `FORMAT.md` for ever, and because a lookup touches one
+//! its bit layout is a few lines that stand in `docs/internals/storage-format.md` for ever, and because a lookup touches one
 //! cache line. The hash is xxh3-64 with seed 0 over the encoded table key.
 //!
 //! On disk the row is cut into pages, each sealed with its own checksum. Invariant: a page is asked only

@@ -2,7 +2,7 @@
 //!
 //! Each block says by itself how it is stored, so that a table may mix forms and a store may change its
 //! mind. LZ4 (block format) because it decodes a 4 KiB block in about a microsecond. A block that shrinks
-//! by less than an eighth stays plain: it would cost time at each read for nothing. Layout: `FORMAT.md`,
+//! by less than an eighth stays plain: it would cost time at each read for nothing. Layout: `docs/internals/storage-format.md`,
 //! "Blocks".
 
 use super::writer::BLOCK_MAX_BYTES;

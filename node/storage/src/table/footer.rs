@@ -4,7 +4,7 @@
 //! very end, leads to the properties block, which leads to everything else. Versions are judged before
 //! checksums, from places that no later version may move: a newer file is named as newer, not as
 //! damaged. Properties are tagged; a reader must refuse an unknown tag below 128 and may skip one from
-//! 128 on, so later versions can add facts. Layout: `FORMAT.md`, "Table file".
+//! 128 on, so later versions can add facts. Layout: `docs/internals/storage-format.md`, "Table file".
 
 use super::frame::{Handle, placed_crc};
 use super::{TableId, TableMeta, varint};

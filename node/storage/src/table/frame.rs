@@ -3,7 +3,7 @@
 //! Every byte of a table belongs to a sealed block or to the fixed header and trailer. The checksum
 //! (CRC-32C) covers the content, kind and codec and also the table's id and the block's offset, so that
 //! a valid block at the wrong place or of another file is refused. Invariant: nothing behind
-//! this file ever sees content whose checksum was not verified. Layout: `FORMAT.md`, "Blocks".
+//! this file ever sees content whose checksum was not verified. Layout: `docs/internals/storage-format.md`, "Blocks".
 
 use super::{TableId, codec, varint};
 use crate::envelope;

@@ -7,7 +7,7 @@
 //!
 //! Invariants: nothing is returned whose checksum was not verified against content, table id and
 //! offset; a table that is open never changes; a table id is never used twice in a store. Format:
-//! `FORMAT.md`; why blocks, filter and index look so: the files of this folder.
+//! `docs/internals/storage-format.md`; why blocks, filter and index look so: the files of this folder.
 
 mod block;
 mod bloom_filter;

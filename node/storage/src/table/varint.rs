@@ -2,7 +2,7 @@
 //!
 //! Unsigned LEB128: seven bits a byte, lowest first, the high bit says that another byte follows; at
 //! most ten bytes. Invariant: decoding never panics and never reads past the slice; a number that does
-//! not fit 64 bits is refused. Layout: `FORMAT.md`, "Numbers".
+//! not fit 64 bits is refused. Layout: `docs/internals/storage-format.md`, "Numbers".
 
 /// Appends `value` to `out`.
 pub(crate) fn put(out: &mut Vec<u8>, mut value: u64) {

@@ -10,7 +10,7 @@
 //!
 //! Invariants: a [`Block`] exists only if its lists lie inside its content; decoding a block with any
 //! content at all returns an error, never panics; keys in order have hints in order, so a hint that
-//! differs decides a comparison and an equal one leaves it to the keys. Layout: `FORMAT.md`, "Entries".
+//! differs decides a comparison and an equal one leaves it to the keys. Layout: `docs/internals/storage-format.md`, "Entries".
 
 mod build;
 #[cfg(test)]
