@@ -13,7 +13,7 @@ use kvasir::planted::Planted;
 use kvasir::replica::{Replica, Trees, compare};
 use kvasir::world::Clock;
 use kvasir_core::merkle::{
-    Answer, Ask, Compared, Exchange, Held, Limits, Merged, Node, Step, position, respond,
+    Answer, Ask, Compared, Exchange, Held, Limits, Merged, Node, Step, place, respond,
 };
 use kvasir_core::ring::{Durability, consistent_hash::key_hash};
 use kvasir_core::version::{Actor, Context, Minter, Payload, Sibling, SiblingSet, Stamp};
