@@ -153,14 +153,14 @@ def beside_redis(program, turns, tests, promises):
     print("| row | Redis, op/s | 1 worker | 2 workers | 3 nodes | p99 ms | µs of processor for a request |")
     print("|---|---:|---:|---:|---:|---|---|")
     for row, systems in rows.items():
-        median = {name: [statistics.median(column) for column in zip(*turns)] for name, turns in systems.items()}
+        median = {name: [statistics.median(column) for column in zip(*turns, strict=True)] for name, turns in systems.items()}
         peer = median["Redis"][0]
         rates = [f"{rate:,.0f} ({rate / peer:.2f})" for rate, _, _ in list(median.values())[1:]]
         waits = ", ".join(f"{wait:.1f}" for _, wait, _ in median.values())
         spent = ", ".join(f"{spent:.1f}" for _, _, spent in median.values())
         print(f"| {row} | {peer:,.0f} | {' | '.join(rates)} | {waits} | {spent} |")
     for system, figures in large.items():
-        rate, memory = (statistics.median(column) for column in zip(*figures))
+        rate, memory = (statistics.median(column) for column in zip(*figures, strict=True))
         print(f"{system}: a hash of 10,000 fields at {rate:,.0f} fields/s, {memory:,.0f} MiB held at most")
 
 

@@ -28,27 +28,9 @@ struct Plan {
     leave: bool,
 }
 
-/// Log-linear histogram of nanoseconds: 16 steps for each doubling.
-struct Latencies([u64; 1024]);
-
-impl Latencies {
-    fn add(&mut self, elapsed: Duration) {
-        let ns = (elapsed.as_nanos() as u64).max(16);
-        let log = 63 - u64::from(ns.leading_zeros());
-        let slot = (log - 4) * 16 + ((ns >> (log - 4)) & 15);
-        self.0[(slot as usize).min(1023)] += 1;
-    }
-
-    fn percentile(&self, share: f64) -> u64 {
-        let wanted = (self.0.iter().sum::<u64>() as f64 * share) as u64;
-        let mut seen = 0;
-        let at = self.0.iter().position(|count| {
-            seen += count;
-            seen > wanted
-        });
-        let slot = at.unwrap_or(0) as u64;
-        (16 + slot % 16) << (slot / 16)
-    }
+/// An empty histogram of nanoseconds.
+fn latencies() -> hdrhistogram::Histogram<u64> {
+    hdrhistogram::Histogram::new_with_max(u64::MAX, 2).expect("valid bounds")
 }
 
 struct Random(u64);
@@ -169,7 +151,7 @@ fn row(plan: &Plan, name: &str, threads: u64, once: impl Fn(&mut Random) + Sync)
     let start = Instant::now();
     let until = start + Duration::from_secs_f64(plan.seconds);
     let work = |thread: u64| {
-        let (mut random, mut seen) = (Random(0x1234_5678 + thread * 77), Latencies([0; 1024]));
+        let (mut random, mut seen) = (Random(0x1234_5678 + thread * 77), latencies());
         let start = on_processor();
         loop {
             let before = Instant::now();
@@ -177,27 +159,27 @@ fn row(plan: &Plan, name: &str, threads: u64, once: impl Fn(&mut Random) + Sync)
                 return (seen, on_processor() - start);
             }
             once(&mut random);
-            seen.add(before.elapsed());
+            seen.saturating_record(before.elapsed().as_nanos() as u64);
         }
     };
-    let (mut all, mut ran) = (Latencies([0; 1024]), 0);
+    let (mut all, mut ran) = (latencies(), 0);
     std::thread::scope(|scope| {
         let running: Vec<_> =
             (0..threads).map(|thread| scope.spawn(move || work(thread))).collect();
         for seen in running {
             let (seen, busy) = seen.join().unwrap();
             ran += busy;
-            all.0.iter_mut().zip(seen.0).for_each(|(sum, count)| *sum += count);
+            all += seen;
         }
     });
-    let count = all.0.iter().sum::<u64>() as f64;
+    let count = all.len() as f64;
     println!(
         "{name:20} {threads} threads {:9.0} ops/s  cpu {:6.0} ns  p50 {:7} ns  p99 {:7} ns  p999 {:7} ns",
         count / start.elapsed().as_secs_f64(),
         ran as f64 / count,
-        all.percentile(0.5),
-        all.percentile(0.99),
-        all.percentile(0.999)
+        all.value_at_quantile(0.5),
+        all.value_at_quantile(0.99),
+        all.value_at_quantile(0.999)
     );
 }
 

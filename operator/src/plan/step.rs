@@ -240,18 +240,4 @@ impl Step {
     pub fn makes_pods(&self) -> bool {
         matches!(self, Self::Apply(object) if object["kind"] == "StatefulSet")
     }
-
-    /// Whether something is gone afterwards.
-    pub fn takes_away(&self) -> bool {
-        matches!(
-            self,
-            Self::Delete { .. }
-                | Self::DeleteJob { .. }
-                | Self::Evict(_)
-                | Self::DeletePod(_)
-                | Self::Shrink { .. }
-                | Self::Stop { .. }
-                | Self::DeleteVolume { .. }
-        )
-    }
 }

@@ -3,72 +3,36 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Counts of latencies in nanoseconds, in buckets at most 1.6 % wide.
-#[derive(Clone)]
-pub struct Latencies {
-    counts: Vec<u64>,
-    total: u64,
-}
+use hdrhistogram::Histogram;
 
-/// Buckets for each power of two.
-const STEPS: u64 = 64;
+/// Latencies in nanoseconds, to two significant digits.
+#[derive(Clone)]
+pub struct Latencies(Histogram<u64>);
 
 impl Default for Latencies {
     fn default() -> Self {
-        Self { counts: vec![0; (STEPS * 60) as usize], total: 0 }
+        Self(Histogram::new_with_max(u64::MAX, 2).expect("valid bounds"))
     }
-}
-
-fn bucket(nanos: u64) -> usize {
-    if nanos < STEPS {
-        return nanos as usize;
-    }
-    let shift = u64::from(63 - nanos.leading_zeros()) - 6;
-    (STEPS * (shift + 1) + (nanos >> shift) - STEPS) as usize
-}
-
-/// The largest latency of a bucket.
-fn ceiling(bucket: usize) -> u64 {
-    let bucket = bucket as u64;
-    if bucket < STEPS {
-        return bucket;
-    }
-    let shift = bucket / STEPS - 1;
-    ((bucket % STEPS + STEPS + 1) << shift) - 1
 }
 
 impl Latencies {
     pub fn add(&mut self, took: Duration) {
-        let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-        let last = self.counts.len() - 1;
-        self.counts[bucket(nanos).min(last)] += 1;
-        self.total += 1;
+        self.0.saturating_record(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX));
     }
 
     /// Adds those of another thread.
     pub fn merge(&mut self, other: &Latencies) {
-        for (mine, theirs) in self.counts.iter_mut().zip(&other.counts) {
-            *mine += theirs;
-        }
-        self.total += other.total;
+        self.0 += &other.0;
     }
 
     /// How many were added.
     pub fn total(&self) -> u64 {
-        self.total
+        self.0.len()
     }
 
-    /// The latency in microseconds that a share `part` of all did not exceed.
-    pub fn at(&self, part: f64) -> f64 {
-        let wanted = (self.total as f64 * part).ceil() as u64;
-        let mut seen = 0;
-        for (number, count) in self.counts.iter().enumerate() {
-            seen += count;
-            if seen >= wanted.max(1) {
-                return ceiling(number) as f64 / 1_000.0;
-            }
-        }
-        0.0
+    /// The latency at a quantile, in microseconds.
+    pub fn at(&self, quantile: f64) -> f64 {
+        self.0.value_at_quantile(quantile) as f64 / 1_000.0
     }
 }
 
@@ -144,7 +108,9 @@ mod tests {
     #[test]
     fn a_latency_comes_back_within_two_percent() {
         for nanos in [1u64, 63, 64, 65, 1_000, 123_456, 7_000_000_000] {
-            let top = ceiling(bucket(nanos));
+            let mut one = Latencies::default();
+            one.add(Duration::from_nanos(nanos));
+            let top = (one.at(1.0) * 1_000.0).round() as u64;
             assert!(top >= nanos && top as f64 <= nanos as f64 * 1.016 + 1.0, "{nanos} {top}");
         }
         let mut all = Latencies::default();
@@ -158,6 +124,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
     fn the_system_tells_of_this_process() {
         let before = written();
         let dir = std::env::temp_dir().join(format!("kvasir-bench-test-{}", std::process::id()));

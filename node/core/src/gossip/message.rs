@@ -23,11 +23,6 @@ impl DocumentId {
     pub fn of(document: &Sealed) -> Self {
         Self { epoch: document.epoch, hash: document.hash().0 }
     }
-
-    /// Its hash as the ring knows it.
-    pub fn document_hash(&self) -> DocumentHash {
-        DocumentHash(self.hash)
-    }
 }
 
 impl std::fmt::Debug for DocumentId {

@@ -1,105 +1,52 @@
-//! How long a schedule lets pass between two runs. Kubernetes alone decides when one begins.
+//! The longest interval of a cron schedule, from which a backup counts as overdue. Kubernetes starts the runs.
 
-/// After so many years the same dates fall on the same days of the week.
-const YEARS: u32 = 28;
+use croner::parser::{CronParser, Seconds};
+use croner::{CronPattern, Weekday};
+use k8s_openapi::jiff::civil::{Date, date};
+
+/// The calendar repeats after 28 years.
+const CYCLE_DAYS: u32 = 28 * 365 + 7;
 const MINUTES_A_DAY: u32 = 24 * 60;
 
-/// The longest time between two runs, in minutes; none for a schedule that cannot be read or never comes.
+/// The longest time between two runs, in minutes; `None` if the schedule is invalid or never runs.
+///
+/// Days and times of day are matched separately: `* * * * *` has 15 million runs in a cycle.
 pub fn longest_pause(schedule: &str) -> Option<u32> {
-    let text = match schedule.trim() {
-        "@yearly" | "@annually" => "0 0 1 1 *",
-        "@monthly" => "0 0 1 * *",
-        "@weekly" => "0 0 * * 0",
-        "@daily" | "@midnight" => "0 0 * * *",
-        "@hourly" => "0 * * * *",
-        text => text,
+    let pattern = parse(schedule)?;
+    let runs_at = |minute: &u32| {
+        pattern.hour_match(minute / 60).unwrap_or(false)
+            && pattern.minute_match(minute % 60).unwrap_or(false)
     };
-    let fields: Vec<&str> = text.split_whitespace().collect();
-    let [minute, hour, day, month, weekday] = fields[..] else { return None };
-    let (minutes, hours) = (values(minute, 0, 59, &[])?, values(hour, 0, 23, &[])?);
-    let days = values(day, 1, 31, &[])?;
-    let months = values(month, 1, 12, &MONTHS)?;
-    let weekdays: Vec<u32> = values(weekday, 0, 7, &WEEKDAYS)?.iter().map(|day| day % 7).collect();
-    let (any_day, any_weekday) = (is_any(day), is_any(weekday));
-    let is_due = |date: &Date| {
-        let (day, weekday) = (days.contains(&date.day), weekdays.contains(&date.weekday));
-        // Where both are given, either will do.
-        let fits = if any_day || any_weekday { day && weekday } else { day || weekday };
-        months.contains(&date.month) && fits
-    };
-    let minutes = &minutes;
-    let runs = hours.iter().flat_map(|hour| minutes.iter().map(move |minute| hour * 60 + minute));
-    let runs: Vec<u32> = runs.collect();
-    let (first, last) = (*runs.first()?, *runs.last()?);
-    let within = runs.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(0);
-    let mut days: Vec<u32> =
-        Date::all().filter(|(_, date)| is_due(date)).map(|(number, _)| number).collect();
-    // The same days come again after the last one.
-    days.push(*days.first()? + Date::count());
-    let between = days.windows(2).map(|pair| pair[1] - pair[0]).max()?;
-    Some(within.max(between * MINUTES_A_DAY + first - last))
+    let minutes: Vec<u32> = (0..MINUTES_A_DAY).filter(runs_at).collect();
+    let calendar = std::iter::successors(Some(date(2000, 1, 1)), |day| day.tomorrow().ok());
+    let days = (0..CYCLE_DAYS).zip(calendar).filter(|(_, day)| runs_on(&pattern, *day));
+    let mut days: Vec<u32> = days.map(|(number, _)| number).collect();
+    days.push(days.first()? + CYCLE_DAYS);
+    let overnight = longest_gap(&days) * MINUTES_A_DAY + minutes.first()? - minutes.last()?;
+    Some(overnight.max(longest_gap(&minutes)))
 }
 
-const MONTHS: [&str; 12] =
-    ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
-const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
-
-fn is_any(field: &str) -> bool {
-    field.starts_with(['*', '?'])
+/// Parses as Kubernetes does: it allows `5/15` and `?` in any field, and one wildcard makes a whole list a wildcard.
+fn parse(schedule: &str) -> Option<CronPattern> {
+    let schedule = schedule.replace('?', "*");
+    let is_wildcard = |field: &str| field.split(',').any(|part| matches!(part, "*" | "*/1"));
+    let fields: Vec<&str> = schedule
+        .split_whitespace()
+        .map(|field| if is_wildcard(field) { "*" } else { field })
+        .collect();
+    let parser = CronParser::builder().seconds(Seconds::Disallowed).sloppy_ranges(true).build();
+    Some(parser.parse(&fields.join(" ")).ok()?.pattern)
 }
 
-/// The values of one field in their order: a list of `*`, `?`, `a`, `a-b`, each with a step. Names count from `least`.
-fn values(field: &str, least: u32, most: u32, names: &[&str]) -> Option<Vec<u32>> {
-    let number = |text: &str| {
-        let named = names.iter().position(|name| text.eq_ignore_ascii_case(name));
-        let named = named.and_then(|at| u32::try_from(at).ok()).map(|at| at + least);
-        let value = named.or_else(|| text.parse().ok())?;
-        (least..=most).contains(&value).then_some(value)
-    };
-    let mut all = Vec::new();
-    for part in field.split(',') {
-        let (range, step) = part.split_once('/').map_or((part, None), |(a, b)| (a, Some(b)));
-        let (from, to) = match range.split_once('-') {
-            _ if range == "*" || range == "?" => (least, most),
-            Some((from, to)) => (number(from)?, number(to)?),
-            None if step.is_some() => (number(range)?, most),
-            None => (number(range)?, number(range)?),
-        };
-        let step = step.map_or(Some(1), |step| step.parse().ok().filter(|step| *step > 0))?;
-        all.extend((from..=to).step_by(step));
-    }
-    all.sort_unstable();
-    all.dedup();
-    Some(all)
+fn runs_on(pattern: &CronPattern, day: Date) -> bool {
+    let weekday = Weekday::from_days_from_sunday(day.weekday().to_sunday_zero_offset() as u32);
+    let month = day.month() as u32;
+    pattern.month_match(month).unwrap_or(false)
+        && pattern.day_match(day.year().into(), month, day.day() as u32, weekday).unwrap_or(false)
 }
 
-/// A day, as far as a schedule asks for it.
-struct Date {
-    day: u32,
-    month: u32,
-    weekday: u32,
-}
-
-impl Date {
-    /// All days of [`YEARS`].
-    fn count() -> u32 {
-        YEARS * 365 + YEARS / 4
-    }
-
-    /// All of them with their numbers.
-    fn all() -> impl Iterator<Item = (u32, Self)> {
-        let years = (0..YEARS).flat_map(|year| (1..=12).map(move |month| (year, month)));
-        let days = years.flat_map(|(year, month)| {
-            let length = match month {
-                2 if year % 4 == 0 => 29,
-                2 => 28,
-                4 | 6 | 9 | 11 => 30,
-                _ => 31,
-            };
-            (1..=length).map(move |day| (month, day))
-        });
-        (0..).zip(days).map(|(at, (month, day))| (at, Self { day, month, weekday: at % 7 }))
-    }
+fn longest_gap(sorted: &[u32]) -> u32 {
+    sorted.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -119,6 +66,13 @@ mod tests {
             ("@weekly", 168),
             ("0 0 1 * *", 31 * 24),
             ("0 0 1,15 * 1", 168),
+            ("@midnight", 24),
+            ("0 2/6 ? ? *", 6),
+            ("0 0 29 feb *", 1461 * 24),
+            ("0 0 * * sun-tue", 5 * 24),
+            ("0 0 */1 * 1", 168),
+            // A step restricts the field, so Kubernetes runs on odd days and also on Mondays.
+            ("0 0 */2 * 1", 48),
         ] {
             assert_eq!(hours(schedule), Some(pause), "{schedule}");
         }
