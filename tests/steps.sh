@@ -18,8 +18,8 @@ NEXTEST_SHA256+=,cadd97e078edc93fa895cf7ff90eba0c58de45cb6053ba6189fa0de2b5840ab
 # shellcheck disable=SC2034 # used by tests/run
 SCHEMATHESIS_VERSION=4.32.5 MOTO_VERSION=5.2.7 FLASK_VERSION=3.1.3 FLASK_CORS_VERSION=6.0.5
 # shellcheck disable=SC2034 # used by tests/run
-REDIS_PY_VERSION=8.2.1 PYTEST_VERSION=9.2.0
-# The source package whose tests are run. Debian mends its program and keeps this archive.
+REDIS_PY_VERSION=8.2.1 PYTEST_VERSION=9.2.0 RUFF_VERSION=0.17.8 MYPY_VERSION=2.5.0 ACTIONLINT_VERSION=1.7.12
+# The source package whose tests are run. Debian patches its program and keeps this archive.
 # shellcheck disable=SC2034 # used by tests/run
 REDIS_VERSION=7.0.15 REDIS_SHA256=4b1dc4ee6d622a09fff9c6777191209750fb5e5a725ef78ea012d6eef4c22982
 

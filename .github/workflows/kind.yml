@@ -1,5 +1,4 @@
-# The suite of `tests/run kube` on kind, where there is docker. The project's own CI has none and runs the same suite on
-# the cluster of tests/kube/up instead; this file is for forks on GitHub and for people who compare.
+# The scenarios of `tests/run kube` on kind.
 name: kind
 on:
   workflow_dispatch:

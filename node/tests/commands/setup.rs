@@ -19,7 +19,8 @@ free_ports() {
   export KVASIR_ADMIN__LISTEN=127.0.0.1:$((BASE+200))
   export KVASIR_URL=$KVASIR_HTTP__LISTEN KVASIR_ADMIN_URL=$KVASIR_ADMIN__LISTEN
 }
-ready() { soon curl -sf $KVASIR_ADMIN_URL/readyz; }
+readyz() { { printf 'GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n' >&0; head -n 1; } <>/dev/tcp/${KVASIR_ADMIN_URL/:/\/} | grep ' 200'; }
+ready() { soon readyz; }
 "#;
 
 /// Runs a script that must succeed, and returns its output. `BASE` is a free port.

@@ -126,7 +126,7 @@ fn of_release(name: &str, mut object: Value) -> Value {
 }
 
 #[test]
-#[ignore = "needs helm; tests/run charts has it"]
+#[ignore = "needs helm: tests/run slow"]
 fn an_upgrade_keeps_what_was_scaled_and_what_cannot_go_back() {
     let live = of_release(
         "demo",
@@ -166,7 +166,7 @@ fn an_upgrade_keeps_what_was_scaled_and_what_cannot_go_back() {
 }
 
 #[test]
-#[ignore = "needs helm; tests/run charts has it"]
+#[ignore = "needs helm: tests/run slow"]
 fn a_definition_of_somebody_else_is_left_alone() {
     let definition = json!({"apiVersion": "apiextensions.k8s.io/v1",
         "kind": "CustomResourceDefinition", "metadata": {"name": "kvclusters.kvasir.dev"}});

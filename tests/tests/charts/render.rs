@@ -49,7 +49,7 @@ fn refused(chart: &str, set: &str, word: &str) {
 }
 
 #[test]
-#[ignore = "needs helm and promtool; tests/run charts has them"]
+#[ignore = "needs helm and promtool: tests/run slow"]
 fn helm_and_promtool_take_the_charts() {
     for chart in ["kvasir-operator", "kvasir-cluster"] {
         let lint = call("helm", &["lint", "--strict", chart]);

@@ -289,10 +289,7 @@ fn fail_and_abandon(scenario: &Scenario, restore_from: &Value) {
 #[test]
 #[ignore = "needs a Kubernetes: tests/run kube"]
 fn a_lost_cluster_comes_back_larger_with_every_key() {
-    if !local_ground() {
-        println!("not run: pods of this cluster do not reach a storage on this machine");
-        return;
-    }
+    assert!(local_ground(), "only the pods of tests/kube/up reach an S3 server on this machine");
     let begun = Instant::now();
     let step = |what: &str| println!("{:>4}s  {what}", begun.elapsed().as_secs());
     let scenario = Scenario::new("kvasir-backup");

@@ -64,10 +64,7 @@ fn all_sleep_and_wake(kvc: &Kvc<'_>, load: &LoadPod<'_>) {
 #[test]
 #[ignore = "needs a Kubernetes: tests/run kube"]
 fn a_node_outlives_its_worker_and_all_of_them_their_sleep() {
-    if !local_ground() {
-        println!("NOT RUN: only the workers of tests/kube/up can be killed");
-        return;
-    }
+    assert!(local_ground(), "only the Kubernetes nodes of tests/kube/up can be killed");
     let scenario = Scenario::new("kvasir-gone");
     install_operator(&scenario, &["--set", "rbac.workers=true"]);
     let mut manifest = Kvc::manifest("demo");

@@ -30,6 +30,7 @@ const RECORDED: &str =
     "for _ in $(seq 100); do alive sleeper && break; sleep 0.05; done; alive sleeper;";
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 fn a_process_is_started_once_and_stopped() {
     let state = tempfile::tempdir().expect("a temporary directory");
     let pid =
@@ -44,6 +45,7 @@ fn a_process_is_started_once_and_stopped() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 fn a_process_of_the_same_number_and_another_start_is_nobodys() {
     let state = tempfile::tempdir().expect("a temporary directory");
     let mut other = Command::new("sleep").arg("300").spawn().expect("sleep runs");
@@ -70,6 +72,7 @@ fn a_process_of_the_same_number_and_another_start_is_nobodys() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 fn one_that_ignores_the_polite_signal_is_killed() {
     let state = tempfile::tempdir().expect("a temporary directory");
     let stubborn = "start sleeper bash -c 'trap \"\" TERM; while :; do sleep 0.1; done';";
@@ -80,6 +83,7 @@ fn one_that_ignores_the_polite_signal_is_killed() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 fn clusters_side_by_side_share_nothing_but_the_record_of_calls() {
     let state = tempfile::tempdir().expect("a temporary directory");
     let said = |lane: u32| {

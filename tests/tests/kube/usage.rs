@@ -101,10 +101,7 @@ fn used(record: &[Value]) -> (BTreeMap<Right, usize>, BTreeSet<Right>) {
 #[test]
 #[ignore = "needs the other scenarios to have run: tests/run kube"]
 fn the_operators_role_is_what_it_uses() {
-    let Some(record) = operator_calls() else {
-        println!("not judged: only the API server of tests/kube/up keeps a record of calls");
-        return;
-    };
+    let record = operator_calls().expect("only the API server of tests/kube/up has an audit log");
     let granted = granted();
     let (calls, forbidden) = used(&record);
     for ((group, resource, verb), times) in &calls {

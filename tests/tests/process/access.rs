@@ -109,6 +109,7 @@ fn file(dir: &Path) -> Rules {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn a_cluster_is_closed_under_load_and_a_revoked_token_is_refused_soon() {
     run(async {
         const EVERYTHING: &str = "{bucket: '*', may: [read, write]}";

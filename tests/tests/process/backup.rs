@@ -126,6 +126,7 @@ fn data_files(place: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn what_was_acknowledged_before_a_backup_is_in_it_while_clients_write_and_a_node_dies() {
     run(async {
         let folder = tempfile::tempdir().expect("a folder");
@@ -189,6 +190,7 @@ fn what_was_acknowledged_before_a_backup_is_in_it_while_clients_write_and_a_node
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn a_backup_of_three_nodes_comes_back_into_five() {
     run(async {
         let folder = tempfile::tempdir().expect("a folder");

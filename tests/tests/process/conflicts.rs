@@ -52,6 +52,7 @@ fn set(values: &[&str]) -> BTreeSet<String> {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn what_a_writer_did_not_see_stays_until_somebody_saw_it() {
     run(async {
         let cluster = Cluster::formed(3, 3, &["workers.count=2"]).await;
@@ -147,6 +148,7 @@ async fn interleaved_writers(cluster: &Rc<Cluster>) {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn quorum_goes_on_with_one_down_and_says_what_it_knows_with_two_down() {
     run(async {
         let mut cluster = Cluster::formed(3, 3, &[]).await;

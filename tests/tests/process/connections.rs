@@ -132,6 +132,7 @@ impl Busy {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn ten_thousand_idle_and_a_thousand_slow_clients_leave_the_others_alone() {
     let (idle, slow) = connections();
     run(async {

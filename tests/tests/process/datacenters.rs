@@ -54,6 +54,7 @@ async fn refused_by_name(cluster: &Cluster, node: usize) {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn a_data_center_is_killed_and_clients_of_the_other_do_not_notice() {
     run(async {
         let mut cluster = Cluster::start_in(&CENTERS, &["repair.interval=5s"]).await;

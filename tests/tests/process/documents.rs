@@ -39,6 +39,7 @@ async fn until_epoch(cluster: &Cluster, node: usize, epoch: u64) -> Value {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn of_two_documents_at_once_one_wins_and_illegal_ones_never_do() {
     run(async {
         let cluster = Cluster::formed(3, 3, &[]).await;
@@ -114,6 +115,7 @@ async fn illegal_children(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn join_and_leave_without_moving_data_are_done_once() {
     run(async {
         let cluster = Cluster::start(4, &[]).await;
@@ -192,6 +194,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn a_node_put_back_to_an_older_document_learns_the_newer() {
     run(async {
         let mut cluster = Cluster::formed(3, 3, &["repair.rebuild=false"]).await;

@@ -64,6 +64,7 @@ async fn plainly(cluster: &Cluster) -> u16 {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn a_cluster_changes_over_and_changes_its_ca_and_nobody_is_refused() {
     run(async {
         let (old, new) = (authority(), authority());
@@ -131,6 +132,7 @@ fn a_cluster_changes_over_and_changes_its_ca_and_nobody_is_refused() {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn each_file_that_cannot_be_used_is_reported_and_the_last_certificates_stay() {
     run(async {
         let (ca, mut cluster) = (authority(), Cluster::on_three());

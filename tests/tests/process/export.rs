@@ -183,6 +183,7 @@ fn check(exported: &BTreeMap<String, Value>, count: usize) {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn an_export_imports_to_the_same_while_a_node_and_the_export_are_killed() {
     run(async {
         let (count, dir) = (keys(), tempfile::tempdir().expect("a directory"));

@@ -18,12 +18,6 @@ const NAME: &str = "faults::every_fault_once_and_no_acknowledged_write_is_lost";
 /// Longest run; usually less than half of it.
 const WITHIN: Duration = Duration::from_secs(240);
 
-/// Where CI is set, nothing may be left out.
-fn not_run(what: &str, why: &str) {
-    println!("NOT RUN: {what}: {why}");
-    assert!(std::env::var_os("CI").is_none(), "{what} must run where CI is set: {why}");
-}
-
 async fn each_once() {
     let start = Instant::now();
     let network = Rc::new(Network::make(NODES).unwrap_or_else(|why| panic!("no network: {why:?}")));
@@ -38,7 +32,7 @@ async fn each_once() {
         let line = line.unwrap_or_else(|why| panic!("{fault} cannot be undone: {why:?}"));
         println!("{line}");
         if let Some(why) = &line.not_run {
-            not_run(&line.fault, why);
+            wrong.push(format!("{} could not be injected: {why}", line.fault));
         }
         wrong.extend(line.violations);
     }
@@ -57,6 +51,6 @@ fn every_fault_once_and_no_acknowledged_write_is_lost() {
     match netns::enter(&words, WITHIN) {
         Ok(World::Inside) => run(each_once()),
         Ok(World::Outside(status)) => assert!(status.success(), "the run ended with {status}"),
-        Err(why) => not_run("faults of networks, disks and clocks", &why.0),
+        Err(why) => panic!("cannot create namespaces: {}", why.0),
     }
 }

@@ -107,9 +107,6 @@ fn others_store_what_a_node_has_no_room_for() {
     match netns::enter(&words, WITHIN) {
         Ok(World::Inside) => run(story()),
         Ok(World::Outside(status)) => assert!(status.success(), "the run ended with {status}"),
-        Err(why) => {
-            println!("NOT RUN: full disks: {}", why.0);
-            assert!(std::env::var_os("CI").is_none(), "must run where CI is set: {}", why.0);
-        }
+        Err(why) => panic!("cannot create namespaces: {}", why.0),
     }
 }

@@ -220,18 +220,21 @@ async fn a_node_dies_in_the_middle(victim: usize, one_of: usize) {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn no_write_fails_when_a_node_dies() {
     let _turn = ONE.lock().unwrap_or_else(PoisonError::into_inner);
     run(a_node_dies_in_the_middle(2, 3));
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn no_write_fails_when_the_node_dies_that_the_import_talks_to() {
     let _turn = ONE.lock().unwrap_or_else(PoisonError::into_inner);
     run(a_node_dies_in_the_middle(0, 6));
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn a_killed_import_goes_on_where_it_was() {
     let _turn = ONE.lock().unwrap_or_else(PoisonError::into_inner);
     run(async {

@@ -8,6 +8,7 @@ use kvasir_tests::load::{Clock, Plan, Recorder, drive, settle};
 use kvasir_tests::process::{Cluster, run};
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn every_acknowledged_write_survives_kill_9_of_all_three() {
     run(async {
         let mut cluster = Cluster::formed(3, 3, &[]).await;

@@ -74,16 +74,19 @@ async fn one_dies(nodes: usize, query: &str) {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn one_of_three_is_killed_and_no_client_of_the_others_notices() {
     run(one_dies(3, "timeout=10s&sloppy=false"));
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn one_of_five_is_killed_and_only_writes_in_its_hands_are_unknown() {
     run(one_dies(5, "timeout=10s&sloppy=false"));
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn one_of_five_is_killed_while_others_may_stand_in() {
     run(one_dies(5, "timeout=10s"));
 }

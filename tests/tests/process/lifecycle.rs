@@ -31,6 +31,7 @@ async fn row(cluster: &Cluster, node: usize, row: &str) -> bool {
 const PAUSE: Duration = Duration::from_secs(13);
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn a_client_may_pause_over_a_large_value() {
     run(async {
         let cluster = Cluster::formed(1, 1, &[]).await;
@@ -49,6 +50,7 @@ fn a_client_may_pause_over_a_large_value() {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn a_volume_of_another_cluster_is_refused_until_it_is_back_among_its_own() {
     run(async {
         let mut ours = Cluster::formed(3, 3, &[]).await;
@@ -98,6 +100,7 @@ fn a_volume_of_another_cluster_is_refused_until_it_is_back_among_its_own() {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn a_blank_node_forms_nothing_beside_a_cluster_that_it_hears_of() {
     run(async {
         let cluster = Cluster::start(4, &[]).await;
@@ -128,6 +131,7 @@ fn a_blank_node_forms_nothing_beside_a_cluster_that_it_hears_of() {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn a_node_that_is_told_to_stop_is_first_not_ready_and_then_gone() {
     run(async {
         let mut cluster = Cluster::formed(1, 1, &["node.drain_delay=3s"]).await;
@@ -156,6 +160,7 @@ fn a_node_that_is_told_to_stop_is_first_not_ready_and_then_gone() {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn a_token_that_changes_on_disk_is_in_force_without_a_restart() {
     run(async {
         let mut cluster = Cluster::formed(1, 1, &[]).await;

@@ -78,6 +78,7 @@ const SMALL: [&str; 3] =
     ["storage.memtable_bytes=4MiB", "storage.cache_bytes=8MiB", "storage.flush_age=2s"];
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn four_hundred_megabytes_through_a_small_memory() {
     run(async {
         // Else it is chance whether a comparison meets the load, which is when it costs memory.
@@ -129,6 +130,7 @@ async fn missing_keys_read_no_table(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn an_untouched_value_reaches_a_table_and_a_second_read_no_block() {
     run(async {
         let mut cluster = Cluster::formed(1, 1, &SMALL).await;

@@ -27,6 +27,7 @@ fn volley(cluster: &Cluster) -> Volley {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn a_server_that_stands_still_for_a_second_shows_as_a_second() {
     run(async {
         let cluster = Cluster::formed(1, 1, &[]).await;
@@ -73,6 +74,7 @@ async fn closed(volley: &Volley, clients: u64, lasts: Duration) -> f64 {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn overloaded_nodes_refuse_early_and_recover() {
     run(async {
         let sets = ["http.requests_max=32", "workers.count=1"];

@@ -68,6 +68,7 @@ async fn go_there_and_back(cluster: &Cluster, dial: Rc<SecuredDial>) {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn plain_connections_are_packed_and_go_home() {
     run(async {
         let cluster = Cluster::formed(1, 1, &["workers.count=4"]).await;
@@ -76,6 +77,7 @@ fn plain_connections_are_packed_and_go_home() {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn so_are_encrypted_ones() {
     run(async {
         let (ca, mut cluster) = (authority(), Cluster::on_three());
@@ -94,6 +96,7 @@ fn so_are_encrypted_ones() {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn none_is_packed_where_that_is_turned_off() {
     run(async {
         let cluster = Cluster::formed(1, 1, &["workers.count=4", "workers.pack=false"]).await;
@@ -109,6 +112,7 @@ fn none_is_packed_where_that_is_turned_off() {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn a_node_with_packed_connections_stops_in_good_order() {
     run(async {
         let mut cluster = Cluster::formed(1, 1, &["workers.count=4"]).await;

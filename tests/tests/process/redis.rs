@@ -10,6 +10,7 @@ const KEYS: u32 = 32;
 const ENOUGH: usize = 400;
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn nodes_are_killed_and_stopped_and_no_acknowledged_write_is_lost() {
     run(async {
         let mut cluster = Cluster::formed_for_redis(3, 3, &[]).await;

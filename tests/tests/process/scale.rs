@@ -103,6 +103,7 @@ fn done(said: &Value) -> usize {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn three_become_five_and_three_again_and_nobody_notices() {
     run(async {
         let mut cluster = Cluster::start(5, &[]).await;
@@ -159,6 +160,7 @@ fn three_become_five_and_three_again_and_nobody_notices() {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn a_node_killed_for_good_is_replaced_and_its_disk_is_refused_later() {
     run(async {
         let mut cluster = Cluster::start(4, &[]).await;
@@ -209,6 +211,7 @@ fn a_node_killed_for_good_is_replaced_and_its_disk_is_refused_later() {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn a_joiner_that_is_killed_in_the_middle_goes_on_where_it_was() {
     run(async {
         let (keys, each) = (400, 8_000);
@@ -263,6 +266,7 @@ fn a_joiner_that_is_killed_in_the_middle_goes_on_where_it_was() {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn partitions_are_doubled_under_a_load_and_no_value_moves() {
     run(async {
         let cluster = Cluster::formed(3, 3, &[]).await;

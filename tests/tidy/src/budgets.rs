@@ -25,13 +25,6 @@ const UNDONE: &[&str] = &[
     concat!("for ", "now"),
     concat!("place", "holder"),
 ];
-/// Ignored tests that `tests/run` reaches in another way: where they stand, and the words of `tests/run` that run them.
-const IGNORED: &[(&str, &str)] = &[
-    ("node/tests/commands/", "ignored \"binary(commands)\""),
-    ("tests/tests/charts/", "ignored \"binary(charts)\""),
-    ("tests/tests/process/", "ignored \"binary(process)\""),
-    ("tests/tests/kube/", "ignored \"binary(kube) "),
-];
 
 #[test]
 fn every_file_opens_with_a_header() {
@@ -155,16 +148,16 @@ fn nothing_is_left_undone() {
 }
 
 #[test]
-fn ignored_tests_are_run_elsewhere() {
-    let run = std::fs::read_to_string(crate::top().join("tests/run")).expect("tests/run is there");
-    let mark = concat!("#[", "ignore");
-    let found = sources()
-        .iter()
-        .filter(|s| s.text.contains(mark))
-        .filter(|s| {
-            !IGNORED.iter().any(|(path, word)| s.path.starts_with(path) && run.contains(word))
-        })
-        .map(|s| s.path.clone())
-        .collect();
-    none("an ignored test that tests/run never reaches", found);
+fn ignored_tests_name_the_command_that_runs_them() {
+    let run = std::fs::read_to_string(crate::top().join(".ci/run")).expect(".ci/run is there");
+    let mut found = Vec::new();
+    for source in sources() {
+        for line in source.text.lines().filter(|line| line.trim().starts_with("#[ignore")) {
+            let command = line.rsplit_once(": ").and_then(|(_, rest)| rest.strip_suffix("\"]"));
+            if !command.is_some_and(|command| run.lines().any(|line| line.ends_with(command))) {
+                found.push(format!("{}: {line}", source.path));
+            }
+        }
+    }
+    none("an ignored test whose reason does not end with a command of .ci/run", found);
 }

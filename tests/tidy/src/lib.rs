@@ -8,6 +8,7 @@
 
 mod budgets;
 mod cycles;
+mod docs;
 mod graph;
 mod imports;
 mod layout;
