@@ -1,8 +1,8 @@
 """Client libraries against the nodes of `kvasir dev`, one of which is killed while all are connected to it.
 
-redis-py is used here, every other one by a program of its own: see tests/redis/clients. Such a program gets the ports of
-the nodes, uses the last one and says `ready`. When its input ends that node is gone, and it must go on at another.
-Arguments: the folder with the programs, the ports of the nodes.
+This script tests redis-py; every other library has a program in tests/redis/clients. Each program gets the ports of
+the nodes, uses the last one and prints `ready`. When its stdin closes, that node is dead and it must fail over.
+Arguments: the directory with the programs, the ports of the nodes.
 """
 
 import os
@@ -40,12 +40,12 @@ def use(client, name, others):
 
 
 def refused(client):
-    """What is not there is refused by name, and the connection goes on."""
+    """An unsupported command returns an error that names it, and the connection stays usable."""
     for command in ("LPUSH list a", "EVAL return 0", "SUBSCRIBE channel", "WATCH greeting"):
         try:
             client.execute_command(*command.split())
         except redis.ResponseError as error:
-            assert command.split()[0] in str(error) and "refused" in str(error), error
+            assert command.split()[0] in str(error) and "not supported" in str(error), error
         else:
             sys.exit(f"{command} was not refused")
     assert client.ping()
@@ -65,7 +65,7 @@ def main(folder, ports):
         refused(nodes[-1])
     for name, program in programs.items():
         if program.stdout.readline() != "ready\n":
-            sys.exit(f"{name} ended with {program.wait()} while all nodes were there")
+            sys.exit(f"{name} exited with {program.wait()} while all nodes were up")
     # The node says which process it is.
     os.kill(int(clients[2][-1].info("server")["process_id"]), signal.SIGKILL)
     for program in programs.values():
@@ -80,8 +80,8 @@ def main(folder, ports):
         use(nodes[0], f"redis-py:{protocol}:on", nodes[:-1])
     for name, program in programs.items():
         if program.wait() != 0:
-            sys.exit(f"{name} ended with {program.returncode} after a node was killed")
-    print(f"a node was killed, and these went on at another: {', '.join(['redis-py', *programs])}")
+            sys.exit(f"{name} exited with {program.returncode} after a node was killed")
+    print(f"clients that failed over after a node was killed: {', '.join(['redis-py', *programs])}")
 
 
 if __name__ == "__main__":

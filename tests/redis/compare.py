@@ -1,4 +1,4 @@
-"""Random commands, given to Kvasir and to Redis: both must answer the same.
+"""Differential test: Kvasir and Redis must return the same replies to random commands.
 
 Run by `tests/run` against a cluster of `kvasir dev`. Each command goes to any of its nodes, so what one node took, the
 next must know. Arguments: the socket of a Redis server, the ports of the nodes.
@@ -24,7 +24,7 @@ LATE_MS = 3000
 
 
 def moment(dice, unit):
-    """A life that ends long after the test, or is refused."""
+    """An expiry long after the test, or an invalid one."""
     now = int(time.time())
     if dice.random() < 0.2:
         return dice.choice([b"0", b"-1", b"x", b"9223372036854775807"])
@@ -216,7 +216,7 @@ def main(peer, ports, rounds=4000, seed=1):
             if not fits:
                 sys.exit(f"seed {seed}, round {number}, {words!r}:\n  Kvasir {ours!r}\n  Redis  {theirs!r}")
     travels_together(ports[0])
-    print(f"{rounds} random commands were answered as by Redis")
+    print(f"{rounds} random commands returned the same replies as Redis")
 
 
 if __name__ == "__main__":

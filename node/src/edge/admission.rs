@@ -1,6 +1,7 @@
-//! Whether a request of a client is taken on, whatever protocol it came by.
+//! Admission control for client requests, shared by all protocols.
 //!
-//! A worker that has too much in work, or is behind, says so before a body is read, and once more when the work begins.
+//! A worker that is lagging or has too much in flight rejects requests. It checks before reading
+//! the body, and again when processing starts.
 
 use std::rc::Rc;
 
@@ -28,9 +29,9 @@ pub struct Gate {
 /// A request was turned away before anything was done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{}", match .full {
-    Full::Count => "as many requests as may be are being answered",
-    Full::Bytes => "answers that clients have not read fill the memory meant for them",
-    Full::Behind => "requests come in faster than they can be answered",
+    Full::Count => "too many requests are in flight",
+    Full::Bytes => "the memory limit for responses that clients have not read is reached",
+    Full::Behind => "requests are arriving faster than the node can process them",
 })]
 pub struct TurnedAway {
     full: Full,

@@ -58,7 +58,8 @@ impl Bounds {
 /// The process may open too few files for a node to be of use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this process may open {limit} files and needs {needed}. try: ulimit -n {needed}, or fewer workers.count"
+    "the open file limit is {limit}, but this process needs {needed}. try: ulimit -n {needed}, \
+     or lower workers.count"
 )]
 pub struct TooFewFiles {
     /// How many it may open.
@@ -199,8 +200,8 @@ fn fitted(mut config: Config, workers: u64, limit: u64) -> Result<Config, TooFew
         limit,
         http_connections = clients,
         peer_connections = nodes,
-        "this process may not open enough files for the connections that it is configured for; \
-         raise its limit of open files (`ulimit -n`)"
+        "the open file limit is too low for the configured number of connections; raise it with \
+         `ulimit -n`"
     );
     (*http, *peer) = (clients as u32, nodes as u32);
     Ok(config)

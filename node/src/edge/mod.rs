@@ -1,5 +1,5 @@
-//! What a connection from outside the cluster meets: sockets ([`accept`]), who may do what ([`access`]), whether there is
-//! room for it ([`admission`]), and the protocols, which turn bytes into requests and outcomes into bytes.
+//! The client-facing layer: listeners ([`accept`]), access control ([`access`]), admission control
+//! ([`admission`]), and the protocols, which decode requests and encode responses.
 
 pub mod accept;
 pub mod access;

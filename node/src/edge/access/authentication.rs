@@ -1,5 +1,5 @@
-//! What proves who somebody is: tokens and certificates of the access file, and the token of `admin.token_file`, which is a
-//! user with every right.
+//! Authentication by the tokens and client certificates in the access file, or by the token in
+//! `admin.token_file`, which has every permission.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -43,8 +43,8 @@ pub fn claimed(shown: Option<&[u8]>) -> &str {
 
 /// What an address is told that showed too much that was wrong.
 pub fn slowed() -> Refusal {
-    let detail = "this address has shown too many wrong tokens within a second";
-    let hint = "wait a second, and look who else uses the address with an old token";
+    let detail = "this address sent too many invalid tokens within one second";
+    let hint = "wait a second, and check for other clients at this address that use an old token";
     Refusal::new(Reason::TooManyRefused, detail, hint)
 }
 
@@ -167,8 +167,9 @@ impl Proofs {
             return Ok(self.admin(text).map_or_else(nobody, |known| (known.user, known.proof)));
         };
         if !self.allow_plain && !remote.is_encrypted() && !remote.is_here() {
-            let detail = "the token came on a plain connection from another machine, where others can read it";
-            let hint = "use https and a new token in the place of this one, or set access.allow_plain on the nodes";
+            let detail = "the token was sent from another machine over a plaintext connection and may \
+                 have been intercepted";
+            let hint = "use TLS and a new token, or set access.allow_plain on the nodes";
             return Err(Refusal::new(Reason::TokenExposed, detail, hint));
         }
         if let Some(user) = rules.of_token(token) {
@@ -177,8 +178,8 @@ impl Proofs {
         if failures.is_slowed(&remote.address) {
             return Err(slowed());
         }
-        let detail = format!("this is no token of the user {}", token.user);
-        let hint = "use one whose hash is in the access file of this node";
+        let detail = format!("the token does not belong to user {}", token.user);
+        let hint = "use a token whose hash is in this node's access file";
         Err(Refusal::new(Reason::TokenRefused, detail, hint))
     }
 }

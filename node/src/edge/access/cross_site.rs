@@ -1,9 +1,9 @@
-//! What a browser sends for a page of somebody else.
+//! Protection against cross-site request forgery (CSRF) and DNS rebinding.
 //!
-//! A page may have its visitor's browser post to any address that the browser reaches, and a name of its own lead to
-//! 127.0.0.1. So nobody but a page of this port, or of an origin in `http.origins`, may post; and a port that only this
-//! machine reaches answers no browser that came by a foreign name. `PUT` and `DELETE` need no look here: a browser asks
-//! first whether it may send those. Programs that are no browsers say neither, and are let through.
+//! A web page can make a browser POST to any reachable address, and can point its own host name at
+//! 127.0.0.1. So only same-origin pages and those in `http.origins` may POST, and a loopback port
+//! rejects browsers that address it by a non-local name. `PUT` and `DELETE` need no check, because
+//! browsers preflight them. Other clients send no browser headers and are let through.
 
 use std::net::IpAddr;
 
@@ -36,7 +36,7 @@ pub fn check(
             None => origin().is_some_and(|origin| authority(origin) != host),
         };
         if foreign {
-            return Err(refusal("a browser asks for a page of another site"));
+            return Err(refusal("cross-site browser requests are not allowed"));
         }
     }
     if let Some(port) = port
@@ -46,13 +46,14 @@ pub fn check(
         && is_foreign(host, port)
         && !origins.iter().any(|one| one == "*" || authority(one) == host)
     {
-        return Err(refusal("a browser came to this machine's own port by a foreign name"));
+        return Err(refusal("a browser addressed this loopback port by a non-local host name"));
     }
     Ok(())
 }
 
 fn refusal(detail: &str) -> Refusal {
-    let hint = "name the origin of the page in http.origins, open 127.0.0.1 itself, or use a program that is no browser";
+    let hint = "add the page's origin to http.origins, open 127.0.0.1 directly, or use a non-browser \
+         client";
     Refusal::new(Reason::ForeignPage, detail, hint)
 }
 

@@ -1,4 +1,4 @@
-//! Who may do what on the ports for clients and operators.
+//! Authentication and authorization on the client and admin ports.
 //!
 //! Without an access file ([`Access::is_open`]) everybody may read and write, and what changes something for all wants the
 //! bearer token of this node. On a loopback listener it wants nothing, unless `access.trust_loopback` says otherwise.
@@ -165,8 +165,8 @@ impl Access {
         }
         let bucket = wish.bucket.escape_ascii().to_string();
         let what = match bucket.is_empty() {
-            true => format!("the right to {missing} in all buckets (`*`)"),
-            false => format!("the right to {missing} in the bucket `{bucket}`"),
+            true => format!("permission to {missing} in all buckets (`*`)"),
+            false => format!("permission to {missing} in the bucket `{bucket}`"),
         };
         let mut refusal = lacking(&known, &what);
         refusal.missing = Some(Box::new((missing.to_string(), bucket)));
@@ -209,7 +209,7 @@ impl Access {
         let shown = shown(headers);
         let known = self.who(shown, remote).and_then(|known| match known.user.cluster {
             Cluster::Operate => Ok(known),
-            _ => Err(lacking(&known, "the right to operate the cluster")),
+            _ => Err(lacking(&known, "permission to operate the cluster")),
         });
         known.inspect_err(|refusal| self.tell(refusal, (shown, remote), wish))
     }
@@ -242,7 +242,7 @@ impl Access {
             return Ok(cluster == Cluster::Operate);
         }
         let refusal = match known {
-            Ok(known) => lacking(&known, "the right to view the cluster"),
+            Ok(known) => lacking(&known, "permission to view the cluster"),
             Err(refusal) => refusal,
         };
         self.tell(&refusal, (shown, remote), wish);
@@ -268,7 +268,7 @@ impl Access {
         let mut given = headers.get_all(AUTHORIZATION).iter();
         let Some(header) = given.next() else {
             let detail = "this route needs a bearer token on this listener";
-            let hint = "send `Authorization: Bearer TOKEN` with the token of admin.token_file";
+            let hint = "send `Authorization: Bearer TOKEN` with the token from admin.token_file";
             return Err(Refusal::new(Reason::TokenRequired, detail, hint));
         };
         if self.shared.failures.is_slowed(&remote.address) {
@@ -280,9 +280,9 @@ impl Access {
         }
         let detail = match self.shared.proofs.has_admin_token() {
             false => "this node has no token configured, so the route works on loopback only",
-            true => "the token is not this node's",
+            true => "the token does not match this node's admin token",
         };
-        let hint = "use the token of admin.token_file, or the loopback listener of the node";
+        let hint = "use the token from admin.token_file, or the node's loopback listener";
         Err(Refusal::new(Reason::TokenRefused, detail, hint))
     }
 
@@ -339,15 +339,18 @@ impl Access {
 
 /// What somebody is told who lacks something.
 fn lacking(known: &Known, what: &str) -> Refusal {
-    let hint = "send `Authorization: Bearer TOKEN` with a token of a user who has it";
+    let hint =
+        "send `Authorization: Bearer TOKEN` with the token of a user who has this permission";
     let (reason, detail) = match known.proof {
-        Proof::Nothing => (Reason::TokenRequired, format!("this needs {what}")),
+        Proof::Nothing => (Reason::TokenRequired, format!("this request requires {what}")),
         Proof::Unseen => return authentication::slowed(),
-        Proof::Unknown => (Reason::TokenRefused, "this node does not know the token".to_owned()),
+        Proof::Unknown => {
+            (Reason::TokenRefused, "this node does not recognise the token".to_owned())
+        }
         _ => (Reason::NotAllowed, format!("{} lacks {what}", known.user.name)),
     };
     let hint = match reason {
-        Reason::NotAllowed => "grant it in the access file of every node",
+        Reason::NotAllowed => "grant the permission in the access file on every node",
         _ => hint,
     };
     Refusal::new(reason, detail, hint)

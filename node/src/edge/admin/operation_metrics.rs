@@ -1,5 +1,5 @@
-//! What the metrics page says of operations: how many run, wait or failed, and how far this node's own
-//! rebuild is. From the document and gossip; nothing is counted.
+//! Operation metrics: how many are running, waiting or failed, and this node's rebuild progress.
+//! Derived from the cluster document and gossip, without counters.
 
 use kvasir_core::admin_api::{OperationKind, OperationStatus};
 use kvasir_core::gossip::MemberView;

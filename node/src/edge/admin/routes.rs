@@ -205,7 +205,7 @@ impl<B: AdminBackend> Admin<B> {
     async fn operate(&self, request: OperationRequest, dry_run: bool) -> Answered<Answer> {
         request.validate().map_err(Box::new)?;
         if dry_run && request.moves_data() && !OperationPlan::is_planned(request.kind) {
-            let mut problem = unsupported("the plan of this kind of operation");
+            let mut problem = unsupported("a dry run of this kind of operation");
             *problem = problem.hint(BUILT);
             return Err(problem);
         }
@@ -234,7 +234,7 @@ impl<B: AdminBackend> Admin<B> {
         serde_json::from_slice(&bytes).map_err(|error| {
             Box::new(Problem::new(
                 code::MALFORMED_BODY,
-                format!("the body is not the JSON that this route takes: {error}"),
+                format!("invalid JSON body for this route: {error}"),
             ))
         })
     }
@@ -254,7 +254,7 @@ fn find(method: &str, path: &str) -> Answered<&'static Route> {
         return Err(Box::new(Problem::new(code::UNKNOWN_ROUTE, "the admin port has no such path")));
     }
     fitting.find(|route| route.method == method).ok_or_else(|| {
-        let detail = format!("this path takes {}", allowed(path));
+        let detail = format!("this path accepts only {}", allowed(path));
         Box::new(Problem::new(code::METHOD_NOT_ALLOWED, detail))
     })
 }
@@ -289,7 +289,11 @@ fn flag(query: Option<&str>, name: &str) -> Answered<bool> {
             (given, _) if given == name => {
                 return Err(bad_query(format!("`{name}` must be true or false")));
             }
-            _ => return Err(bad_query(format!("only `{name}` is a parameter here"))),
+            _ => {
+                return Err(bad_query(format!(
+                    "unknown parameter; this route accepts only `{name}`"
+                )));
+            }
         };
         if set.replace(value).is_some() {
             return Err(bad_query(format!("`{name}` is given more than once")));
@@ -314,15 +318,15 @@ fn bad_path(detail: &str) -> Box<Problem> {
 }
 
 fn unsupported(what: &str) -> Box<Problem> {
-    let detail = format!("{what} is not part of this version");
+    let detail = format!("{what} is not supported");
     Box::new(Problem::new(code::UNSUPPORTED_OPERATION, detail))
 }
 
 fn last_segment(path: &str, prefix: &str) -> Answered<String> {
     let raw = path.strip_prefix(prefix).unwrap_or_default();
-    let bytes = unescape(raw.as_bytes()).ok_or_else(|| bad_path("a percent escape is broken"))?;
+    let bytes = unescape(raw.as_bytes()).ok_or_else(|| bad_path("invalid percent-encoding"))?;
     let text = String::from_utf8(bytes.into_owned()).map_err(|_| bad_path("not UTF-8"))?;
-    if text.len() > 64 { Err(bad_path("an id has at most 64 bytes")) } else { Ok(text) }
+    if text.len() > 64 { Err(bad_path("an id must be at most 64 bytes")) } else { Ok(text) }
 }
 
 fn bucket_and_key(path: &str) -> Answered<(Bytes, Bytes)> {
@@ -330,14 +334,14 @@ fn bucket_and_key(path: &str) -> Answered<(Bytes, Bytes)> {
     let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
     let decode = |text: &str| {
         let bytes = unescape(text.as_bytes()).map(|bytes| Bytes::from(bytes.into_owned()));
-        bytes.ok_or_else(|| bad_path("a percent escape is broken"))
+        bytes.ok_or_else(|| bad_path("invalid percent-encoding"))
     };
     let (bucket, key) = (decode(bucket)?, decode(key)?);
     if !(1..=BUCKET_MAX_BYTES).contains(&bucket.len()) {
-        return Err(bad_path("a bucket name has 1 to 255 bytes"));
+        return Err(bad_path("a bucket name must be 1 to 255 bytes"));
     }
     if !(1..=KEY_MAX_BYTES).contains(&key.len()) {
-        return Err(bad_path("a key has 1 to 4,096 bytes"));
+        return Err(bad_path("a key must be 1 to 4,096 bytes"));
     }
     Ok((bucket, key))
 }
@@ -345,7 +349,7 @@ fn bucket_and_key(path: &str) -> Answered<(Bytes, Bytes)> {
 /// Waits for the backend, but not for ever. What it was doing goes on or not; the answer says so.
 async fn patient<T>(answer: impl Future<Output = Answered<T>>) -> Answered<T> {
     timeout(PATIENCE, answer).await.unwrap_or_else(|_| {
-        let detail = "the node gave no answer within 30 s; a change may still be chosen";
+        let detail = "the node did not respond within 30 s; a change may still be committed";
         let hint = "read /v1/cluster/document before trying again";
         Err(Box::new(Problem::new(code::UNAVAILABLE, detail).hint(hint)))
     })
@@ -358,7 +362,7 @@ fn json(value: &impl Serialize) -> Answer {
             content(StatusCode::OK, "application/json", body)
         }
         Err(error) => {
-            let detail = format!("the answer cannot be written as JSON: {error}");
+            let detail = format!("cannot encode the response as JSON: {error}");
             body_answer(&Problem::new(code::INTERNAL, detail))
         }
     }
@@ -384,7 +388,7 @@ fn probe(probe: &Probe, verbose: bool) -> Answer {
 
 fn metrics_page(backend: &impl AdminBackend) -> Answered<Answer> {
     let page = metrics::page(&backend.figures()).map_err(|error| {
-        Box::new(Problem::new(code::INTERNAL, format!("the metrics cannot be written: {error}")))
+        Box::new(Problem::new(code::INTERNAL, format!("cannot encode the metrics: {error}")))
     })?;
     Ok(content(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", page.into_bytes()))
 }

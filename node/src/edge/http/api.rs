@@ -461,8 +461,8 @@ impl<C: Coordinator + 'static> Api<C> {
         let tag = get::view(&outcome).etag().map(|etag| etag.to_string());
         let failed = match conditions.judge(tag.as_deref()) {
             Verdict::Hold => return Ok(token.or(outcome.token)),
-            Verdict::MatchFailed => "If-Match names another state than the present one",
-            Verdict::NoneMatchFailed => "If-None-Match names the present state",
+            Verdict::MatchFailed => "If-Match does not match the key's current ETag",
+            Verdict::NoneMatchFailed => "If-None-Match matches the key's current ETag",
         };
         let mut problem =
             Problem::new(Code::PreconditionFailed, failed).with("may_be_stored", false);

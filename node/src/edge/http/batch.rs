@@ -102,10 +102,12 @@ pub fn items(body: &[u8]) -> Result<(Form, Vec<Written<'_>>), Problem> {
     let (form, items) = match first {
         Some(b'[') => (Form::Array, array(body)?),
         Some(b'{') => (Form::Lines, lines(body)?),
-        _ => return Err(bad("the body is neither a JSON array nor JSON objects, one a line")),
+        _ => {
+            return Err(bad("the body is neither a JSON array nor newline-delimited JSON objects"));
+        }
     };
     match items.is_empty() {
-        true => Err(bad("the batch has no item")),
+        true => Err(bad("the batch is empty")),
         false => Ok((form, items)),
     }
 }
@@ -119,7 +121,7 @@ pub fn too_long(problem: Problem) -> Problem {
     if problem.code() != Code::ValueTooLarge {
         return problem;
     }
-    let detail = format!("the body has more than {BODY_MAX_BYTES} bytes");
+    let detail = format!("the body exceeds {BODY_MAX_BYTES} bytes");
     let problem = Problem::new(Code::BatchTooLarge, detail);
     problem.with("limit_bytes", BODY_MAX_BYTES as u64).with("may_be_stored", false).close()
 }
@@ -159,13 +161,13 @@ impl<'de> Deserialize<'de> for Array<'de> {
 }
 
 /// How the reader of an array says that it stopped at the bound.
-const TOO_MANY: &str = "more items than a batch may have";
+const TOO_MANY: &str = "too many items in the batch";
 
 fn array(body: &[u8]) -> Result<Vec<Written<'_>>, Problem> {
     match serde_json::from_slice::<Array>(body) {
         Ok(Array(items)) => Ok(items),
         Err(error) if error.to_string().starts_with(TOO_MANY) => Err(too_many()),
-        Err(error) => Err(bad(format!("the body is no JSON array: {error}"))),
+        Err(error) => Err(bad(format!("the body is not a valid JSON array: {error}"))),
     }
 }
 
@@ -179,7 +181,7 @@ fn lines(body: &[u8]) -> Result<Vec<Written<'_>>, Problem> {
             return Err(too_many());
         }
         let item = serde_json::from_slice(line);
-        let item = item.map_err(|e| bad(format!("line {} is no JSON: {e}", number + 1)))?;
+        let item = item.map_err(|e| bad(format!("line {} is not valid JSON: {e}", number + 1)))?;
         items.push(Written(item));
     }
     Ok(items)
@@ -216,14 +218,14 @@ impl Written<'_> {
         let content_type = fields.content_type;
         let only_puts = value.is_some() || life.is_some() || content_type.is_some();
         if fields.op != "put" && only_puts {
-            let what = "`value`, `ttl`, `expires_ms` and `content_type` belong to `put`";
+            let what = "`value`, `ttl`, `expires_ms` and `content_type` require `put`";
             return Err(unusable(what.into()));
         }
         let Terms { query, deadline, repeats, .. } = terms;
         let (caller, deadline) = (Caller::Nobody, *deadline);
         let (sloppy, durability) = (query.sloppy, query.durability);
         match fields.op.as_str() {
-            "get" if token.is_some() => Err(unusable("`context` does not belong to `get`".into())),
+            "get" if token.is_some() => Err(unusable("`context` is not allowed with `get`".into())),
             "get" => {
                 let r = query.r;
                 Ok(KeyRequest::Get(GetRequest { caller, bucket, key, r, sloppy, deadline }))
@@ -257,7 +259,7 @@ impl Written<'_> {
             }
             other => {
                 let other: String = other.chars().take(32).collect();
-                Err(unusable(format!("`op` is `{other}`; get, put and delete are known")))
+                Err(unusable(format!("`op` is `{other}`; expected get, put or delete")))
             }
         }
     }
@@ -266,7 +268,7 @@ impl Written<'_> {
 fn life(ttl: Option<&str>, expires_ms: Option<u64>) -> Result<Option<Life>, Problem> {
     match (ttl, expires_ms) {
         (Some(_), Some(_)) => {
-            let detail = "a value has a `ttl` or an `expires_ms`, not both";
+            let detail = "`ttl` and `expires_ms` are mutually exclusive";
             Err(Problem::new(Code::BadItem, detail))
         }
         (Some(ttl), None) => Ok(Some(Life::Lasts(query::ttl(ttl)?))),
@@ -277,13 +279,14 @@ fn life(ttl: Option<&str>, expires_ms: Option<u64>) -> Result<Option<Life>, Prob
 
 fn fits(value: &[u8], content_type: Option<&str>, terms: &Terms) -> Result<(), Problem> {
     if value.len() > terms.value_max_bytes {
-        let detail = format!("the value has more than {} bytes", terms.value_max_bytes);
+        let detail = format!("the value exceeds {} bytes", terms.value_max_bytes);
         return Err(Problem::new(Code::ValueTooLarge, detail));
     }
     let text = content_type.unwrap_or("a/b");
     let plain = HeaderValue::from_str(text).is_ok() && text.is_ascii();
     if !plain || text.is_empty() || text.len() > CONTENT_TYPE_MAX_BYTES {
-        let detail = format!("`content_type` is not 1 to {CONTENT_TYPE_MAX_BYTES} visible letters");
+        let detail =
+            format!("`content_type` must be 1 to {CONTENT_TYPE_MAX_BYTES} printable bytes");
         return Err(Problem::new(Code::BadItem, detail));
     }
     Ok(())
@@ -291,7 +294,10 @@ fn fits(value: &[u8], content_type: Option<&str>, terms: &Terms) -> Result<(), P
 
 fn token(text: String) -> Result<String, Problem> {
     match text.is_empty() || text.len() > kvasir_core::limits::TOKEN_HEADER_MAX_BYTES {
-        true => Err(Problem::new(Code::BadContext, "`context` is empty or longer than any token")),
+        true => Err(Problem::new(
+            Code::BadContext,
+            "`context` is empty or too long to be a causal context",
+        )),
         false => Ok(text),
     }
 }
@@ -382,7 +388,9 @@ fn refused(problem: Problem) -> Told {
 }
 
 fn full() -> Told {
-    let detail = format!("the results before it have {RESULTS_MAX_BYTES} bytes; read it by itself");
+    let detail = format!(
+        "earlier results reached the limit of {RESULTS_MAX_BYTES} bytes; read this key separately"
+    );
     refused(Problem::new(Code::BatchTooLarge, detail))
 }
 

@@ -133,7 +133,7 @@ fn grace(received: usize, limits: &HttpLimits) -> Duration {
 }
 
 fn no_memory() -> Problem {
-    let detail = "the bodies of other requests fill the memory meant for them";
+    let detail = "the memory limit for request bodies is reached";
     Problem::new(Code::Overloaded, detail)
         .with("may_be_stored", false)
         .retry_after_ms(1_000)
@@ -141,7 +141,7 @@ fn no_memory() -> Problem {
 }
 
 fn too_large(limits: &HttpLimits) -> Problem {
-    let detail = format!("the body has more than {} bytes", limits.value_max_bytes);
+    let detail = format!("the body exceeds {} bytes", limits.value_max_bytes);
     Problem::new(Code::ValueTooLarge, detail)
         .with("limit_bytes", limits.value_max_bytes as u64)
         .with("may_be_stored", false)
@@ -149,12 +149,12 @@ fn too_large(limits: &HttpLimits) -> Problem {
 }
 
 fn too_slow(received: usize) -> Problem {
-    let detail = format!("the body came in too slowly after {received} bytes of the body");
+    let detail = format!("timed out reading the body after {received} bytes");
     Problem::new(Code::RequestTimeout, detail).with("may_be_stored", false).close()
 }
 
 fn broken(received: usize) -> Problem {
-    let detail = format!("the body is cut off or badly framed after {received} bytes");
+    let detail = format!("the body is truncated or badly framed after {received} bytes");
     Problem::new(Code::BadBody, detail).with("may_be_stored", false).close()
 }
 

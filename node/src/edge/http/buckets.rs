@@ -66,7 +66,7 @@ pub trait Buckets {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SettingsError {
     /// This node belongs to no cluster yet. A retry helps afterwards.
-    #[error("this node belongs to no cluster yet")]
+    #[error("this node is not part of a cluster yet")]
     NotFormed,
     /// No such settings can be. A retry does not help.
     #[error(transparent)]
@@ -83,16 +83,16 @@ pub enum SettingsError {
         detail: String,
     },
     /// Too few members answered. A retry is safe, and helps once a majority is up.
-    #[error("no majority of the members accepted the change in time")]
+    #[error("the change was not accepted by a majority of members in time")]
     NoMajority {
         /// Whether it may be in force, or come to be.
         may_be_chosen: bool,
     },
     /// Other changes were faster, again and again. A retry helps.
-    #[error("other changes of the cluster were faster {0} times in a row")]
+    #[error("the change conflicted with concurrent cluster changes {0} times in a row")]
     Races(u32),
     /// Too many changes wait already. A retry helps in a moment.
-    #[error("too many changes of settings are waiting")]
+    #[error("too many settings changes are queued")]
     Busy,
     /// The node is stopping. Another one can do it.
     #[error("the node is stopping")]
@@ -184,8 +184,8 @@ pub(super) fn timeout(head: &Parts, limits: &HttpLimits) -> Result<Duration, Pro
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         if name != "timeout" {
             let shown: String = name.chars().take(64).collect();
-            let detail = format!("`{shown}` is not a parameter of this request; timeout is");
-            let next = "Settings go into the body, as JSON: {\"ttl\": 60}.";
+            let detail = format!("unknown parameter `{shown}`; allowed: timeout");
+            let next = "Send settings as JSON in the body: {\"ttl\": 60}.";
             return Err(Problem::new(Code::UnknownQuery, detail).next(next));
         }
         if given.is_some() {

@@ -268,9 +268,9 @@ impl<S> Screened<S> {
                 self.over = true;
                 return Poll::Ready(());
             }
-            (true, _) => "a connection that asked for nothing makes room for another",
-            (false, true) => "no request came in time",
-            (false, false) => "the head of the request was not whole in time",
+            (true, _) => "closing an idle connection to admit a new one",
+            (false, true) => "timed out waiting for a request",
+            (false, false) => "timed out reading the request headers",
         };
         let code = if leaves { Code::TooManyConnections } else { Code::RequestTimeout };
         self.end(Fault { code, detail });

@@ -1,11 +1,13 @@
-//! Connections that another worker serves for a while.
+//! Connection migration between worker threads.
 //!
-//! While a node has little to do, [`Packing`] names fewer hosts than there are workers. A worker that is no host then
-//! lends its busy connections to one, as *guests*, and the host's batches are the larger for it. A connection moves only
-//! between two requests, when nothing of it is held but its stream; its client sees nothing of it.
+//! Under light load, [`Packing`] selects a subset of the workers as hosts. The others migrate their
+//! busy connections to a host, as *guests*, which makes the host's batches larger. A connection
+//! migrates only between requests, when its stream is its only state, so the client does not
+//! notice.
 //!
-//! It stays the connection of the worker that accepted it: it counts towards that one's bound, and goes back there when it
-//! rests, carries much at once, or packing ends. A host has few seats, so that guests take little of its bounds.
+//! The connection still counts towards the limit of the worker that accepted it, and returns there
+//! when it goes idle, carries a large transfer, or packing ends. A host accepts few guests, so that
+//! they use little of its capacity.
 
 use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};

@@ -1,7 +1,8 @@
-//! Requests that a browser makes for a page of another origin (CORS), where `http.origins` names it.
+//! Cross-origin resource sharing (CORS) for the origins in `http.origins`.
 //!
-//! A browser asks first whether it may (`OPTIONS`, the preflight), and hides answers that do not name its page. Whoever
-//! is not named gets the same answers as without this setting, which the browser then keeps from the page.
+//! A browser sends a preflight request (`OPTIONS`) and hides responses that do not allow the page's
+//! origin. Unlisted origins get the same responses as without this setting, which the browser
+//! withholds from the page.
 
 use hyper::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,

@@ -1,13 +1,14 @@
-//! Framing before parsing: which bytes of a connection may reach the HTTP parser.
+//! Strict HTTP/1.1 framing validation, to prevent request smuggling.
 //!
-//! Requests are smuggled where two readers disagree about where one ends. The parser below accepts
-//! more than one spelling (bare line feeds, Content-Length beside Transfer-Encoding, folded lines
-//! in places), so this machine stands before it and passes only what has exactly one reading:
-//! lines end in CRLF, no control bytes, one length *or* one chunked coding, plain digits. A head
-//! is held back until it is whole and sound, so a broken one never reaches the parser; the body is
-//! followed only to know where the next head begins. The first fault ends the connection.
+//! Smuggling exploits two parsers that disagree about where a request ends. The HTTP parser is
+//! lenient (bare line feeds, Content-Length with Transfer-Encoding, some folded lines), so this
+//! state machine runs first and passes only unambiguous input: CRLF line endings, no control bytes,
+//! one length *or* one chunked coding, plain digits. A request head is withheld until it is
+//! complete and valid; the body is tracked only to find the next head. The first violation closes
+//! the connection.
 //!
-//! Pure: bytes in, "so many may pass" out. Source: RFC 9112 sections 2.2, 3, 5.2, 6.3 and 7.1.
+//! No I/O: it takes bytes and returns how many may pass. Source: RFC 9112 sections 2.2, 3, 5.2, 6.3
+//! and 7.1.
 
 use hyper::Uri;
 
@@ -186,7 +187,7 @@ fn take(bytes: &[u8], left: u64) -> usize {
 
 /// One byte of chunked framing.
 fn chunk_byte(at: At, byte: u8) -> Result<At, Fault> {
-    let broken = malformed("the chunked coding of the body is broken");
+    let broken = malformed("the body has invalid chunked encoding");
     match (at, byte) {
         (At::ChunkLine { digits: 1.., size, .. }, b'\r') => Ok(At::ChunkLineEnd { size }),
         (At::ChunkLine { seen, size, digits, extension }, byte) => {
@@ -237,17 +238,19 @@ fn find_end(bytes: &[u8], scanned: usize) -> Result<Option<usize>, Fault> {
                     return Err(malformed("a line ends in a bare line feed"));
                 }
                 if index < 2 {
-                    return Err(malformed("empty lines stand before the request line"));
+                    return Err(malformed("empty lines precede the request line"));
                 }
                 if index >= 3 && bytes[index - 2] == b'\n' {
                     return Ok(Some(index + 1));
                 }
             }
             _ if index > 0 && bytes[index - 1] == b'\r' => {
-                return Err(malformed("a line holds a bare carriage return"));
+                return Err(malformed("a line contains a bare carriage return"));
             }
             b'\r' | b'\t' | 0x20..=0x7e | 0x80.. => {}
-            _ => return Err(malformed("the head holds a control byte")),
+            _ => {
+                return Err(malformed("the request line or a header contains a control character"));
+            }
         }
     }
     Ok(None)
@@ -305,12 +308,12 @@ fn request_line(line: &[u8]) -> Result<u8, Fault> {
         return Err(Fault { code: Code::UriTooLong, detail });
     }
     if target.contains(&b'#') {
-        return Err(malformed("the request target holds a `#`; in a key it is written %23"));
+        return Err(malformed("the request target contains `#`; in a key, encode it as %23"));
     }
     let plain =
         |&byte: &u8| byte.is_ascii_alphanumeric() || b"-._~%/?&=:@!$'()*+,;".contains(&byte);
     if (target[0] != b'/' || !target.iter().all(plain)) && Uri::try_from(target).is_err() {
-        return Err(malformed("the request target holds bytes that must be percent-encoded"));
+        return Err(malformed("the request target contains bytes that must be percent-encoded"));
     }
     match version {
         b"HTTP/1.1" => Ok(1),
@@ -328,7 +331,7 @@ fn field(line: &[u8]) -> Result<(&[u8], &[u8]), Fault> {
     let colon = colon.ok_or(malformed("a header line has no colon"))?;
     let (name, value) = (&line[..colon], &line[colon + 1..]);
     if name.is_empty() || !name.iter().all(|&byte| is_token(byte)) {
-        return Err(malformed("a header name holds bytes that names may not hold"));
+        return Err(malformed("a header name contains invalid characters"));
     }
     let blank = |byte: &u8| *byte == b' ' || *byte == b'\t';
     let start = value.iter().position(|byte| !blank(byte)).unwrap_or(value.len());

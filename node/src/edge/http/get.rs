@@ -63,7 +63,7 @@ fn chosen(view: &View<'_>, wishes: &Wishes, now_ms: u64) -> Result<Answer, Probl
     let (groups, tag) = match wishes.vtag {
         Some(vtag) if !view.groups.is_empty() => {
             let group = view.find(vtag).ok_or_else(|| {
-                let detail = format!("none of the {} live values has it", view.groups.len());
+                let detail = format!("none of the {} live values has this vtag", view.groups.len());
                 Problem::new(Code::NoSuchSibling, detail)
             })?;
             (std::slice::from_ref(group), Some(vtag.to_string()))
@@ -80,7 +80,10 @@ fn chosen(view: &View<'_>, wishes: &Wishes, now_ms: u64) -> Result<Answer, Probl
     match conditions.judge(tag.as_deref()) {
         Verdict::Hold => {}
         Verdict::MatchFailed => {
-            return Err(Problem::new(Code::PreconditionFailed, "If-Match names another state"));
+            return Err(Problem::new(
+                Code::PreconditionFailed,
+                "If-Match does not match the key's current ETag",
+            ));
         }
         Verdict::NoneMatchFailed => {
             let mut answer = Response::new(Content::default());

@@ -27,12 +27,12 @@ pub const ACKS: HeaderName = HeaderName::from_static("x-kvasir-acks");
 pub fn token(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     let Some(text) = single(headers, &CONTEXT, Code::BadContext)? else { return Ok(None) };
     if text.is_empty() {
-        let next = "Leave the header out for a write without context.";
+        let next = "Omit the header to write without a causal context.";
         return Err(Problem::new(Code::BadContext, "X-Kvasir-Context is empty").next(next));
     }
     if text.len() > TOKEN_HEADER_MAX_BYTES {
         let detail = format!(
-            "X-Kvasir-Context has {} bytes; no token has more than {TOKEN_HEADER_MAX_BYTES}",
+            "X-Kvasir-Context has {} bytes; the limit is {TOKEN_HEADER_MAX_BYTES}",
             text.len()
         );
         return Err(Problem::new(Code::BadContext, detail));
@@ -83,9 +83,9 @@ pub fn means_what_is_done(headers: &HeaderMap) -> Result<(), Problem> {
         coding.is_empty() || coding.eq_ignore_ascii_case(b"identity")
     };
     if !headers.get_all(CONTENT_ENCODING).iter().all(is_plain) {
-        let detail = "Content-Encoding is not supported: it is not kept with the value";
+        let detail = "Content-Encoding is not supported: it is not stored with the value";
         let next =
-            "Send the value itself, or name its coding as its Content-Type: application/gzip.";
+            "Send the value unencoded, or give the encoding as its Content-Type: application/gzip.";
         return refused(detail, next);
     }
     Ok(())

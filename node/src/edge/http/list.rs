@@ -57,7 +57,8 @@ pub struct Slot(Slots);
 impl Slots {
     fn take(&self) -> Result<Slot, Problem> {
         if self.0.get() >= LISTS_MAX {
-            let detail = format!("{LISTS_MAX} lists are under way on this listener");
+            let detail =
+                format!("this listener is at its limit of {LISTS_MAX} concurrent listings");
             return Err(Problem::new(Code::Overloaded, detail).retry_after_ms(1_000));
         }
         self.0.set(self.0.get() + 1);
@@ -119,7 +120,7 @@ impl<C: Coordinator + 'static> Listing<C> {
                 return Ok(answer);
             }
             Verdict::MatchFailed => {
-                let detail = "If-Match names another state of this part of the ring";
+                let detail = "If-Match does not match the current ETag of this part of the ring";
                 return Err(Problem::new(Code::PreconditionFailed, detail));
             }
             Verdict::Hold => {}

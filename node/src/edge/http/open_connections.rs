@@ -1,7 +1,7 @@
-//! The open connections of a worker, and their bound.
+//! A worker's connection limit, with eviction of idle connections.
 //!
-//! At the bound, whoever has asked for nothing for longest makes room for who comes; where nobody has for
-//! a second, the newcomer is refused. So connections that nobody uses keep nobody out.
+//! At the limit, the longest-idle connection is closed to admit a new one, so unused connections
+//! cannot lock clients out. If none has been idle for a second, the new connection is rejected.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

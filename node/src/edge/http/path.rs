@@ -145,7 +145,7 @@ fn key_route(method: &Method, rest: &str) -> Result<Route, Problem> {
     let Some(key) = key else {
         return match action {
             Action::Get => Ok(Route::List { bucket }),
-            _ => Err(Problem::new(Code::EmptyKey, "the path names a bucket and no key")),
+            _ => Err(Problem::new(Code::EmptyKey, "the path has a bucket but no key")),
         };
     };
     let key = decode(key, "key")?;
@@ -164,7 +164,8 @@ fn decode(text: &str, part: &str) -> Result<Bytes, Problem> {
     match unescape(text.as_bytes()) {
         Some(bytes) => Ok(Bytes::from(bytes.into_owned())),
         None => {
-            let detail = format!("the {part} holds a % that two hexadecimal digits do not follow");
+            let detail =
+                format!("the {part} contains a % that is not followed by two hexadecimal digits");
             Err(Problem::new(Code::BadPercentEncoding, detail))
         }
     }
@@ -191,7 +192,7 @@ fn hex_digit(byte: u8) -> Option<u8> {
 }
 
 fn unknown_route() -> Problem {
-    Problem::new(Code::UnknownRoute, "no route of the client API has this path")
+    Problem::new(Code::UnknownRoute, "the client API has no such path")
 }
 
 /// The answer to a method that a route does not take.

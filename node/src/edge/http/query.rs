@@ -146,7 +146,7 @@ fn known(name: &str, asked: Asked) -> Result<(&'static str, Name), Problem> {
     let row = NAMES.iter().find(|(known, ..)| *known == name);
     match row {
         Some((_, Name::Wait, of)) if of.contains(&asked) => {
-            let detail = "waiting for a change (`wait`) is not part of this version";
+            let detail = "waiting for a change (`wait`) is not supported";
             Err(Problem::new(Code::UnsupportedOperation, detail))
         }
         Some(&(text, name, of)) if of.contains(&asked) => Ok((text, name)),
@@ -155,8 +155,7 @@ fn known(name: &str, asked: Asked) -> Result<(&'static str, Name), Problem> {
                 NAMES.iter().filter(|(_, name, of)| of.contains(&asked) && *name != Name::Wait);
             let fitting: Vec<&str> = fitting.map(|(text, ..)| *text).collect();
             let shown: String = name.chars().take(64).collect();
-            let detail =
-                format!("`{shown}` is not a parameter of this request; {} are", fitting.join(", "));
+            let detail = format!("unknown parameter `{shown}`; allowed: {}", fitting.join(", "));
             Err(Problem::new(Code::UnknownQuery, detail))
         }
     }
@@ -175,7 +174,7 @@ fn set(
             query.timeout = Some(self::timeout(value, timeout_max)?);
         }
         Name::Ttl | Name::ExpiresMs if query.life.is_some() => {
-            return Err(bad(text, "a value has a `ttl` or an `expires_ms`, not both"));
+            return Err(bad(text, "`ttl` and `expires_ms` are mutually exclusive"));
         }
         Name::Ttl => query.life = Some(Life::Lasts(duration(text, value, TTL_MAX_MS)?)),
         Name::ExpiresMs => query.life = Some(Life::Ends(moment(text, value)?)),
@@ -197,7 +196,7 @@ fn set(
         Name::Cursor => query.cursor = Some(value.to_owned()),
         Name::Limit => {
             let limit = value.parse().ok().filter(|limit| *limit > 0 && !value.starts_with('+'));
-            query.limit = Some(limit.ok_or_else(|| bad(text, "it must be a number from 1"))?);
+            query.limit = Some(limit.ok_or_else(|| bad(text, "it must be a positive integer"))?);
         }
         Name::Values => query.values = truth(text, value)?,
         Name::Part => query.part = Some(part(text, value)?),
@@ -215,8 +214,8 @@ fn part(name: &str, value: &str) -> Result<Node, Problem> {
     let part = part.map(|(index, of)| Node { depth: of.trailing_zeros() as u8, index });
     part.ok_or_else(|| {
         let rule = format!(
-            "it must be a part of the ring like 3/64: a number from 0, and how many parts there are, a power of two up to \
-             {PARTS_MAX}"
+            "it must be INDEX/COUNT, like 3/64, where INDEX starts at 0 and COUNT is a power of \
+             two up to {PARTS_MAX}"
         );
         bad(name, &rule)
     })
@@ -250,10 +249,10 @@ pub fn moment(name: &str, value: &str) -> Result<u64, Problem> {
     match value.parse() {
         Ok(at_ms) if digits && (SECONDS_MAX..=EXPIRES_MAX_MS).contains(&at_ms) => Ok(at_ms),
         Ok(at) if digits && (1..SECONDS_MAX).contains(&at) => {
-            let rule = format!("{at} is a time long gone; for a moment in seconds write {at}000");
+            let rule = format!("{at} is far in the past; if it is in seconds, write {at}000");
             Err(bad(name, &rule))
         }
-        _ => Err(bad(name, "it must be a moment in Unix milliseconds, like 1798761600000")),
+        _ => Err(bad(name, "it must be a Unix time in milliseconds, like 1798761600000")),
     }
 }
 
@@ -471,7 +470,7 @@ mod tests {
         assert!(shown.contains("`timeout`: it must be from 1ms to 1m"), "{shown}");
         let seconds = parse(Some("expires_ms=1798761600"), Action::Put, Duration::from_secs(60));
         let shown = format!("{:?}", seconds.unwrap_err());
-        assert!(shown.contains("for a moment in seconds write 1798761600000"), "{shown}");
+        assert!(shown.contains("if it is in seconds, write 1798761600000"), "{shown}");
     }
 
     proptest! {

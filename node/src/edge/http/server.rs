@@ -162,7 +162,7 @@ impl<H: Handler> Server<H> {
         let all = async { while tasks.join_next().await.map(log_panic).is_some() {} };
         if timeout(grace, all).await.is_err() {
             let left = open.count();
-            tracing::warn!(left, "connections cut off at the end of the grace period");
+            tracing::warn!(left, "closing connections still open at the end of the grace period");
         }
     }
 
@@ -485,7 +485,7 @@ async fn refuse<S>(mut stream: S, told: &Cell<bool>) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
-    let detail = "no further connection is taken now";
+    let detail = "the connection limit is reached";
     let problem = Problem::new(Code::TooManyConnections, detail).of_write();
     let answer = problem.retry_after_ms(1_000).answer();
     let body = http_body_util::BodyExt::collect(answer.into_body()).await;

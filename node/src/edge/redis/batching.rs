@@ -1,11 +1,13 @@
-//! Commands that clients of one worker send at the same moment, worked on as one request.
+//! Batching of concurrent Redis commands from all clients of one worker.
 //!
-//! The first of them begins a batch. What other clients sent is read in the same turn of the worker, and joins it before it
-//! begins: so a batch is large when there is much to do, and nobody waits for one when there is not. Commands on one key
-//! follow each other as one write, whoever sent them. Each client is answered when its own keys are done.
+//! The first command opens a batch, and commands read in the same event loop iteration join it.
+//! Batches therefore grow with load and add no delay without it. Commands on one key are applied in
+//! order as one write, whichever client sent them. Each client gets its replies as soon as its own
+//! keys are done.
 //!
-//! What a key shows is counted as soon as it is there, as an answer that its client has not read. Where such answers fill the
-//! memory meant for them, the value is dropped and its command refused: a batch takes no more than single requests do.
+//! A value counts towards the memory limit for unread replies as soon as it is read. At the limit,
+//! the value is dropped and its command rejected, so a batch uses no more memory than separate
+//! requests.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
@@ -231,7 +233,7 @@ fn is_unknown(answer: &Answer) -> bool {
 fn partly(failed: Answer, wrote: bool) -> Answer {
     match failed {
         Answer::Error(why) if wrote && !why.starts_with("UNKNOWN") => {
-            Answer::Error(format!("UNKNOWN some keys were written and one was not: {why}"))
+            Answer::Error(format!("UNKNOWN some keys were written, but at least one failed: {why}"))
         }
         failed => failed,
     }

@@ -83,7 +83,7 @@ impl Reader {
                             words if words.is_empty() => continue,
                             // A page in a browser can send such lines, with commands in the body behind them.
                             words if is_http(&words[0]) => {
-                                return fault("this port is not for HTTP");
+                                return fault("HTTP request sent to the Redis port");
                             }
                             words => return Ok(Some(words)),
                         },
@@ -409,8 +409,11 @@ mod tests {
             (b"*1\r\n$-10\r\n", "invalid bulk length"),
             (b"*20000000\r\n", "invalid multibulk length"),
             (b"*x\r\n", "invalid multibulk length"),
-            (b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nSET a 1\r\n", "this port is not for HTTP"),
-            (b"host: localhost\r\n\r\nSET a 1\r\n", "this port is not for HTTP"),
+            (
+                b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nSET a 1\r\n",
+                "HTTP request sent to the Redis port",
+            ),
+            (b"host: localhost\r\n\r\nSET a 1\r\n", "HTTP request sent to the Redis port"),
             (b"set \"a\r\n", "unbalanced quotes in request"),
             (&[b'a'; 70_000], "too big inline request"),
         ] {

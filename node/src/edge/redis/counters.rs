@@ -1,4 +1,4 @@
-//! Commands that add to a number: that of a key, or of a field of a hash.
+//! Counter commands: incrementing and decrementing a key or a hash field.
 
 use bytes::Bytes;
 use kvasir_core::version::number::Fraction;

@@ -1,4 +1,4 @@
-//! Patterns of SCAN, KEYS and CONFIG GET.
+//! Glob matching for `SCAN`, `KEYS` and `CONFIG GET`.
 
 use bytes::Bytes;
 

@@ -154,7 +154,8 @@ pub fn config(args: &[Bytes], value_max_bytes: usize) -> Answer {
         }
         (b"RESETSTAT", 2) => Answer::OK,
         (b"SET", _) => Answer::Error(
-            "ERR settings of a node are in its configuration. try: kvasir config show".to_string(),
+            "ERR a node's configuration cannot be changed with CONFIG. try: kvasir config show"
+                .to_string(),
         ),
         _ => Answer::Error("ERR unknown subcommand. Try CONFIG GET".to_string()),
     }

@@ -1,4 +1,4 @@
-//! What a client may ask of how a key is kept.
+//! Key introspection: `OBJECT` and `MEMORY`.
 
 use bytes::Bytes;
 use kvasir_core::version::{Kind, Only, Step, Told, What};
@@ -29,7 +29,9 @@ pub fn object(args: &[Bytes], _: u64) -> Result<Planned, Answer> {
         (b"REFCOUNT", Some(key)) => {
             one(key, look(false), |told| if told.present { number(1) } else { Answer::Nothing })
         }
-        (b"FREQ" | b"IDLETIME", Some(_)) => error("ERR when keys were used is not kept here"),
+        (b"FREQ" | b"IDLETIME", Some(_)) => {
+            error("ERR key access time and frequency are not tracked")
+        }
         _ => error("ERR unknown subcommand. Try OBJECT ENCODING key"),
     }
 }

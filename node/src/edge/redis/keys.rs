@@ -67,7 +67,9 @@ pub(super) fn refused(wrong: Wrong) -> Answer {
             Wrong::Overflow => "ERR increment or decrement would overflow",
             Wrong::Endless => "ERR increment would produce NaN or Infinity",
             Wrong::Length => "ERR string exceeds maximum allowed size",
-            Wrong::Size => "ERR a hash or a set has at most 1 MiB here. try: several keys",
+            Wrong::Size => {
+                "ERR a hash or set is limited to 1 MiB. try: split it across several keys"
+            }
         }
         .to_string(),
     )

@@ -1,11 +1,14 @@
-//! The Redis port: strings, counters, hashes and sets, how long they live, and what clients ask before they begin.
+//! The Redis protocol (RESP) server: strings, counters, hashes, sets, TTLs and connection setup.
 //!
-//! [`codec`] reads commands and writes answers, [`table`] says which there are. A command on keys becomes steps
-//! ([`keys`], [`counters`], [`parts`], [`introspection`]), which the coordinator runs on what a quorum holds; all commands that came at the same moment, or stand in one
-//! transaction, leave one write for each key ([`batching`]). [`session`] is one connection and [`auth`] whose it is, [`info`] what a client is told of
-//! the server, [`scan`] goes through all keys, and [`server`] takes connections.
+//! [`codec`] parses commands and encodes replies; [`table`] lists the commands. A command on keys
+//! becomes steps ([`keys`], [`counters`], [`parts`], [`introspection`]), which the coordinator
+//! applies to the result of a quorum read. Commands that arrive together, or form one transaction,
+//! produce one write per key ([`batching`]). [`session`] holds a connection's state, [`auth`]
+//! authenticates it, [`info`] describes the server, [`scan`] iterates over keys, and [`server`]
+//! accepts connections.
 //!
-//! Database n is the bucket `redis-n`, made when it is used first. What each command promises stands in `docs/reference/redis.md`.
+//! Database n is the bucket `redis-n`, created on first use. `docs/reference/redis.md` gives each
+//! command's guarantees.
 
 pub mod auth;
 pub mod batching;

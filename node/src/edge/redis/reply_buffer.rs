@@ -1,5 +1,5 @@
-//! Answers on their way to a client. They count as memory of the worker from the moment they are made until the client has
-//! read them: where that is used up, no more is read for anybody.
+//! A connection's reply buffer. Replies count towards the worker's memory limit until the client
+//! has read them; at the limit, reads stop for all clients.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

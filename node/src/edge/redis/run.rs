@@ -89,7 +89,7 @@ impl From<RequestError> for Answer {
     fn from(error: RequestError) -> Self {
         let code = match &error {
             error if error.may_be_stored() => {
-                "UNKNOWN the outcome is not known, the write may be stored:"
+                "UNKNOWN the outcome is not known, the write may have been stored:"
             }
             RequestError::DiskFull { .. } => "MISCONF nothing was stored:",
             RequestError::Level(_) | RequestError::TooManySiblings { .. } => "ERR",
@@ -100,7 +100,9 @@ impl From<RequestError> for Answer {
 }
 
 fn too_long(most: usize) -> Option<Answer> {
-    Some(Answer::Error(format!("ERR a value has at most {most} bytes here")))
+    Some(Answer::Error(format!(
+        "ERR value exceeds the limit of {most} bytes. try: raise http.value_max_bytes"
+    )))
 }
 
 impl<C: Coordinator + 'static> Port<C> {
@@ -253,7 +255,7 @@ impl<C: Coordinator + 'static> Port<C> {
         let most = self.value_max_bytes;
         command.steps.iter().find_map(|(key, step)| match &step.what {
             _ if !(1..=KEY_MAX_BYTES).contains(&key.len()) => {
-                Some(Answer::Error(format!("ERR a key has 1 to {KEY_MAX_BYTES} bytes")))
+                Some(Answer::Error(format!("ERR a key must be 1 to {KEY_MAX_BYTES} bytes")))
             }
             What::Set(value, _) | What::Write(_, value) | What::NewField(_, value)
                 if value.len() > most =>
@@ -275,7 +277,7 @@ impl<C: Coordinator + 'static> Port<C> {
         if command.steps.iter().all(|(_, step)| step.what.is_old()) {
             return Ok(());
         }
-        let name = format!("what {} does", name.to_ascii_uppercase());
+        let name = format!("the data type used by {}", name.to_ascii_uppercase());
         let older = self.coordinator.older();
         older.map_or(Ok(()), |node| Err(Answer::Error(format!("ERR {}", needs_0_3(&name, node)))))
     }

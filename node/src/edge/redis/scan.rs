@@ -104,9 +104,7 @@ impl<C: Coordinator + 'static> Port<C> {
                 found.push(Answer::Bytes(key));
             }
             match found.len() > NAMED_MAX || bytes > NAMED_MAX_BYTES {
-                true => Err(Answer::Error(
-                    "ERR these are too many keys for one answer. try: SCAN".into(),
-                )),
+                true => Err(Answer::Error("ERR too many keys for one reply. try: SCAN".into())),
                 false => Ok(()),
             }
         })

@@ -22,8 +22,7 @@ use crate::remote::Remote;
 
 /// Commands of a pipeline that are worked on together, before their answers are sent.
 const TOGETHER: usize = 64;
-const NO_MEMORY: &str =
-    "TRYAGAIN nothing was stored: other requests fill the memory meant for them";
+const NO_MEMORY: &str = "TRYAGAIN nothing was stored: the memory limit for requests is reached";
 
 /// What a connection may take.
 #[derive(Debug, Clone, Copy)]
@@ -140,7 +139,7 @@ impl<C: Coordinator + 'static> Server<C> {
                 if held.is_none() {
                     out.add(&Answer::Error(NO_MEMORY.to_string()), false);
                     self.send(stream, &mut out).await?;
-                    return Err("there was no memory for its command");
+                    return Err("not enough memory to buffer the command");
                 }
             }
             let waits = input.is_empty() && !reader.is_amid();
@@ -149,7 +148,7 @@ impl<C: Coordinator + 'static> Server<C> {
             let read = match begun {
                 Some(begun) => timeout_at(begun + patience, stream.read_buf(&mut input))
                     .await
-                    .map_err(|_| "the rest of a command did not come")?,
+                    .map_err(|_| "timed out reading a command")?,
                 None => {
                     // Else the end of the buffer would cut a pipeline in two.
                     let _ = input.try_reclaim(READ_BYTES);
@@ -160,7 +159,7 @@ impl<C: Coordinator + 'static> Server<C> {
                     }
                 }
             };
-            if read.map_err(|_| "it is gone")? == 0 {
+            if read.map_err(|_| "the client disconnected")? == 0 {
                 return Ok(());
             }
         }
@@ -179,7 +178,9 @@ impl<C: Coordinator + 'static> Server<C> {
         };
         let written = timeout(patience, writing).await;
         out.clear();
-        written.map_err(|_| "its answers were not read in time")?.map_err(|_| "it is gone")
+        written
+            .map_err(|_| "timed out waiting for the client to read its replies")?
+            .map_err(|_| "the client disconnected")
     }
 }
 

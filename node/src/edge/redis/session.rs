@@ -104,7 +104,8 @@ impl Session {
                         None => {
                             self.void = true;
                             error(
-                                "TRYAGAIN nothing was stored: there is no memory for a longer transaction",
+                                "TRYAGAIN nothing was stored: the transaction exceeds the memory \
+                                 or command limit. try: a shorter transaction",
                             )
                         }
                     }
@@ -146,7 +147,8 @@ impl Session {
         let Some(name) = args.first() else {
             let most = port.value_max_bytes;
             return Err(error(format!(
-                "ERR the command is too long: a value has at most {most} bytes here"
+                "ERR the command is too long: values are limited to {most} bytes \
+                 (http.value_max_bytes)"
             )));
         };
         let command: &Command = find(name).ok_or_else(|| error(unsupported::why(&args[0])))?;
@@ -311,7 +313,9 @@ impl Session {
     fn auth(&mut self, access: &Access, words: &[Bytes]) -> Answer {
         let (user, token) = match words {
             _ if access.is_open() => {
-                return error("ERR this port asks for no password. try: connect without one");
+                return error(
+                    "ERR no password is configured for this port. try: connect without one",
+                );
             }
             [token] => (None, token),
             [user, token] => (Some(user), token),

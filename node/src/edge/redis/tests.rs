@@ -209,7 +209,7 @@ fn only_many_reads_that_nothing_stands_before_are_answered_at_once() {
             ("GET far; GET near", "$-1 $-1 "),
             ("MGET near far", "*2 $-1 $-1 "),
             ("GET near; SET near 1; GET near", "$4 near +OK $-1 "),
-            ("GET ; GET near", "-ERR a key has 1 to 4096 bytes $4 near "),
+            ("GET ; GET near", "-ERR a key must be 1 to 4096 bytes $4 near "),
         ] {
             let said = talk.say(&format!("{seven}{lines}")).await;
             assert_eq!(said.replace("\r\n", " "), format!("{found}{answers}"), "{lines}");
@@ -234,7 +234,9 @@ fn what_an_older_node_cannot_read_is_refused_by_name() {
             let said = talk.say(line).await;
             let name = line.split(' ').next().unwrap();
             assert!(
-                said.starts_with(&format!("-ERR what {name} does cannot be read by node 0202")),
+                said.starts_with(&format!(
+                    "-ERR the data type used by {name} cannot be read by node 0202"
+                )),
                 "{said}"
             );
         }
@@ -250,10 +252,10 @@ fn without_an_access_file_nobody_is_asked() {
         let mut talk = Talk::new(None);
         talk.says(&[
             ("SET a 1", "+OK"),
-            ("AUTH x", "-ERR this port asks for no password"),
+            ("AUTH x", "-ERR no password is configured for this port"),
             ("HELLO 2 AUTH default x", "*14"),
             ("ACL WHOAMI", "$7\r\ndefault"),
-            ("ACL LIST", "-ERR ACL is refused"),
+            ("ACL LIST", "-ERR ACL is not supported"),
         ])
         .await;
     });
@@ -337,7 +339,7 @@ fn answers_leave_in_order_also_where_the_connection_keeps_bytes_back() {
             server.talk(&mut BufWriter::new(stream), (1, Rc::default()), drain).await
         });
         client.write_all(b"SET b 1\r\nGET ''\r\nGET a\r\n").await.unwrap();
-        let expected = "+OK\r\n-ERR a key has 1 to 4096 bytes\r\n$-1\r\n";
+        let expected = "+OK\r\n-ERR a key must be 1 to 4096 bytes\r\n$-1\r\n";
         let mut said = vec![0; expected.len()];
         tokio::time::timeout(patience, client.read_exact(&mut said)).await.unwrap().unwrap();
         assert_eq!(String::from_utf8_lossy(&said), expected);

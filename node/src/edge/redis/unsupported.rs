@@ -1,15 +1,14 @@
-//! Commands of Redis that are not here, by name: why, and what to do instead.
+//! Unsupported Redis commands, each with the reason and an alternative.
 
 /// Groups of commands, and why they are refused.
 const GROUPS: &[(&str, &str)] = &[
     (
         "watch",
-        "two clients may both be told that nothing changed: there is no lock across copies. try: one key for what \
-         belongs together",
+        "optimistic locking needs a leader, and Kvasir has none. try: keep related data in one key",
     ),
     (
         "pfadd pfcount pfmerge pfdebug pfselftest setbit getbit bitcount bitop bitpos bitfield bitfield_ro",
-        "bits and estimates are not part of this version. try: a set, or a counter for each",
+        "bitmaps and HyperLogLog are not implemented. try: a set, or separate counters",
     ),
     (
         "lpush rpush lpop rpop lrange llen lindex lset linsert lrem ltrim lpos lmove rpoplpush lpushx rpushx lmpop \
@@ -19,34 +18,35 @@ const GROUPS: &[(&str, &str)] = &[
          zdiffstore zinter zinterstore zintercard zunion zunionstore geoadd geodist geohash geopos georadius \
          georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore xadd xread xreadgroup xrange \
          xrevrange xlen xdel xack xgroup xtrim xclaim xautoclaim xpending xinfo xsetid",
-        "what has an order needs one server that keeps it, and here every node takes writes. try: a queue or a \
-         database with a master for it",
+        "lists, sorted sets, streams and geospatial indexes need a leader to order writes, and \
+         Kvasir has none. try: a message queue or a leader-based database",
     ),
     (
         "eval evalsha eval_ro evalsha_ro fcall fcall_ro script function",
-        "a script would have to see all its keys at one moment, and no node can. try: the commands one by one, or a \
-         transaction on one key",
+        "scripts need atomic execution, which Kvasir does not provide. try: individual commands, \
+         or a transaction on one key",
     ),
     (
         "subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe publish spublish pubsub monitor",
-        "nobody is told of changes here. try: read the key again after a while",
+        "Pub/Sub and change notifications are not implemented. try: poll the key",
     ),
     (
         "rename renamenx copy move swapdb msetnx lcs sort sort_ro smove sinterstore sunionstore sdiffstore",
-        "it would have to change two keys at one moment, and no node can. try: read the one and write the other",
+        "Kvasir has no atomic multi-key operations. try: read and write the keys separately",
     ),
     (
         "wait waitaof role replicaof slaveof failover psync sync replconf asking migrate",
-        "there is no master and no replica: a write is answered once enough nodes have stored it. try: `kvasir status` \
-         for the state of the cluster",
+        "replication is leaderless, and a write is acknowledged once enough replicas have stored \
+         it. try: `kvasir status` for the state of the cluster",
     ),
     (
         "dump restore save bgsave bgrewriteaof lastsave",
-        "what is stored is in the form of Kvasir, and on disk when it is answered. try: `kvasir export` and `kvasir import`",
+        "Kvasir persists data continuously and does not read or write RDB, AOF or DUMP formats. \
+         try: `kvasir export` and `kvasir import` for Kvasir's own data",
     ),
     (
         "acl debug latency lolwut randomkey shutdown",
-        "it is about the inside of a Redis server. try: the metrics and the admin API of the node",
+        "it depends on Redis server internals. try: the node's metrics and admin API",
     ),
 ];
 
@@ -56,7 +56,7 @@ pub fn why(name: &[u8]) -> String {
     let small = shown.to_ascii_lowercase();
     let group = GROUPS.iter().find(|(names, _)| names.split_whitespace().any(|one| one == small));
     match group {
-        Some((_, why)) => format!("ERR {} is refused: {why}", small.to_ascii_uppercase()),
+        Some((_, why)) => format!("ERR {} is not supported: {why}", small.to_ascii_uppercase()),
         None => format!("ERR unknown command '{shown}'"),
     }
 }

@@ -68,7 +68,7 @@ func use(client *redis.Client, name string) {
 	check(err == nil && answers[1].(*redis.IntCmd).Val() == 2 && answers[3].(*redis.StringCmd).Val() == "ab", answers, err)
 
 	err = client.LPush(ctx, "list", "a").Err()
-	check(err != nil && strings.Contains(err.Error(), "LPUSH") && strings.Contains(err.Error(), "refused"), err)
+	check(err != nil && strings.Contains(err.Error(), "LPUSH") && strings.Contains(err.Error(), "not supported"), err)
 	check(client.Ping(ctx).Val() == "PONG", "PING")
 }
 

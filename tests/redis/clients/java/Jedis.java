@@ -57,7 +57,7 @@ class Jedis {
             client.lpush("list", "a");
             throw new AssertionError("LPUSH was not refused");
         } catch (JedisDataException refusal) {
-            check(refusal.getMessage().matches(".*LPUSH.*refused.*"), refusal);
+            check(refusal.getMessage().matches(".*LPUSH.*not supported.*"), refusal);
         }
         check(client.ping().equals("PONG"), "PING");
     }

@@ -62,7 +62,7 @@ class Lettuce {
             client.lpush("list", "a");
             throw new AssertionError("LPUSH was not refused");
         } catch (RedisCommandExecutionException refusal) {
-            check(refusal.getMessage().matches(".*LPUSH.*refused.*"), refusal);
+            check(refusal.getMessage().matches(".*LPUSH.*not supported.*"), refusal);
         }
         check(client.ping().equals("PONG"), "PING");
     }

@@ -18,14 +18,14 @@ impl Page {
             })
             .collect();
         let rows: Vec<(Labels<'_>, u64)> = refused.iter().map(|(l, n)| (&l[..], *n)).collect();
-        let help = "Requests that were refused for who asked, by why.";
+        let help = "Requests denied by access control, by reason.";
         self.counters("access_refused_total", help, &rows);
         let anonymous = Port::ALL
             .map(|port| ([("api", port.name())], access.failures().anonymous(port).load(Relaxed)));
         let rows = anonymous.each_ref().map(|(label, count)| (&label[..], *count));
-        let help = "Requests that were allowed because whoever shows nothing may.";
+        let help = "Requests allowed by the permissions of the anonymous user.";
         self.counters("requests_anonymous_total", help, &rows);
-        let help = "1 while the access file cannot be used and the last one stays in force.";
+        let help = "1 while the access file cannot be loaded and the previous one stays in effect.";
         self.gauge("access_file_stale", help, u8::from(access.proofs().is_stale()));
     }
 }

@@ -23,11 +23,7 @@ impl Page {
             })
             .collect();
         let rows: Vec<(Labels<'_>, u64)> = labels.iter().map(|(l, n)| (&l[..], *n)).collect();
-        self.counters(
-            "requests_total",
-            "Answered requests by the hundreds of their status.",
-            &rows,
-        );
+        self.counters("requests_total", "Completed HTTP requests, by status class.", &rows);
         self.latencies(stats);
         let by_op = |count: fn(&crate::edge::http::stats::OperationStats) -> &AtomicU64| {
             Operation::ALL
@@ -36,10 +32,14 @@ impl Page {
         for (name, help, rows) in [
             (
                 "request_bytes_total",
-                "Bytes of request bodies taken in.",
+                "Bytes of HTTP request bodies received.",
                 by_op(|s| &s.request_bytes),
             ),
-            ("response_bytes_total", "Bytes of answer bodies.", by_op(|s| &s.response_bytes)),
+            (
+                "response_bytes_total",
+                "Bytes of HTTP response bodies.",
+                by_op(|s| &s.response_bytes),
+            ),
         ] {
             let rows: Vec<(Labels<'_>, u64)> = rows.iter().map(|(l, n)| (&l[..], *n)).collect();
             self.counters(name, help, &rows);
@@ -49,7 +49,7 @@ impl Page {
             .map(|code| ([("api", "http"), ("code", code.name())], stats.problems(*code)))
             .collect();
         let rows: Vec<(Labels<'_>, u64)> = labels.iter().map(|(l, n)| (&l[..], *n)).collect();
-        self.counters("problems_total", "Error answers by their stable code.", &rows);
+        self.counters("problems_total", "HTTP error responses, by error code.", &rows);
         self.connections(stats, redis);
     }
 
@@ -57,21 +57,20 @@ impl Page {
         let http: Labels<'_> = &[("api", "http")];
         let of_redis: Labels<'_> = &[("api", "redis")];
         let read = |count: &AtomicU64| count.load(Relaxed);
-        let help = "Client connections open now.";
+        let help = "Open client connections.";
         let open = [(http, read(&stats.connections)), (of_redis, read(&redis.connections))];
         self.gauges("connections", help, &open.map(|(api, count)| (api, count as f64)));
-        let help =
-            "Those of them that are packed on another worker than the one that accepted them.";
+        let help = "Client connections migrated from the accepting worker to another.";
         self.gauges("connections_packed", help, &[(http, read(&stats.guests) as f64)]);
-        let help = "Requests being answered now.";
+        let help = "HTTP requests in flight.";
         self.gauges("inflight_requests", help, &[(http, read(&stats.in_flight) as f64)]);
-        let help = "Bytes of request bodies held now.";
+        let help = "Bytes of request bodies currently buffered.";
         self.gauges("body_bytes", help, &[(http, read(&stats.body_bytes) as f64)]);
         let help = "Client connections accepted.";
         self.counters("connections_accepted_total", help, &[(http, read(&stats.accepted))]);
         self.counters(
             "connections_ended_total",
-            "Client connections that the node refused or ended, by cause.",
+            "Client connections rejected or closed by the node, by reason.",
             &[
                 (&[("api", "http"), ("reason", "limit")], read(&stats.refused_connections)),
                 (&[("api", "http"), ("reason", "timeout")], read(&stats.timeouts)),
@@ -81,11 +80,11 @@ impl Page {
                 (&[("api", "redis"), ("reason", "limit")], read(&redis.refused_connections)),
             ],
         );
-        let help = "Reads that showed more than one sibling.";
+        let help = "Reads that returned more than one sibling.";
         self.counter("conflicts_shown_total", help, read(&stats.conflicts_shown));
-        let help = "Commands of Redis clients that were answered.";
+        let help = "Redis commands completed.";
         self.counter("redis_commands_total", help, read(&redis.commands));
-        let help = "Those of them that were answered with an error.";
+        let help = "Redis commands that returned an error.";
         self.counter("redis_errors_total", help, read(&redis.errors));
     }
 
@@ -111,7 +110,7 @@ impl Page {
             metric.set_histogram(histogram);
             metric
         });
-        let help = "From the head of a request to its answer.";
+        let help = "HTTP request latency, from receiving the headers to the response.";
         let metrics = metrics.collect();
         self.family("request_duration_seconds", MetricType::HISTOGRAM, help, metrics);
     }
@@ -122,9 +121,9 @@ impl Page {
             kinds.iter().map(|(label, work)| (&label[..], value(*work) as f64)).collect()
         };
         for (name, help, rows) in [
-            ("work", "Work that workers have taken on.", rows(&|work| stats.held(work).0)),
-            ("work_max", "Bound of that.", rows(&|work| bounds.work[work as usize])),
-            ("work_bytes", "Bytes of it.", rows(&|work| stats.held(work).1)),
+            ("work", "Tasks in flight on workers.", rows(&|work| stats.held(work).0)),
+            ("work_max", "Limit on tasks in flight.", rows(&|work| bounds.work[work as usize])),
+            ("work_bytes", "Message bytes of tasks in flight.", rows(&|work| stats.held(work).1)),
         ] {
             self.gauges(name, help, &rows);
         }
@@ -136,22 +135,26 @@ impl Page {
             })
             .collect();
         let rows: Vec<(Labels<'_>, u64)> = refused.iter().map(|(l, n)| (&l[..], *n)).collect();
-        self.counters("work_refused_total", "Work that was refused before it began.", &rows);
-        let help = "Requests of other nodes whose deadline had passed before their turn.";
+        self.counters("work_refused_total", "Tasks rejected by admission control.", &rows);
+        let help = "Peer requests dropped because their deadline passed while they were queued.";
         self.counter("work_too_late_total", help, stats.too_late.load(Relaxed));
-        let help = "How late the latest worker is.";
+        let help = "Scheduling delay of the most delayed worker.";
         self.gauge("worker_late_seconds", help, stats.late_us() as f64 / 1e6);
-        self.gauge("workers_behind", "Workers that are behind.", stats.behind.load(Relaxed) as f64);
+        self.gauge(
+            "workers_behind",
+            "Workers that are overloaded.",
+            stats.behind.load(Relaxed) as f64,
+        );
         let http: Labels<'_> = &[("api", "http")];
-        let help = "Client connections that there may be.";
+        let help = "Limit on client connections.";
         self.gauges("connections_max", help, &[(http, bounds.connections as f64)]);
-        let help = "Bytes of request bodies that may be held.";
+        let help = "Limit on bytes of buffered request bodies.";
         self.gauges("body_max_bytes", help, &[(http, bounds.body_bytes as f64)]);
-        let help = "Bytes of answers that clients have not read yet.";
+        let help = "Bytes of responses that clients have not read yet.";
         self.gauges("answer_bytes", help, &[(http, stats.unread_answers() as f64)]);
-        let help = "Bytes of answers that other nodes have not read yet.";
+        let help = "Bytes of responses that peers have not read yet.";
         self.gauge("peer_reply_bytes", help, stats.unread_replies() as f64);
-        let help = "Memory that the node may take, by what bounds it.";
+        let help = "Memory limit, by component.";
         let parts = bounds.memory.map(|(part, bytes)| ([("part", part)], bytes as f64));
         let rows: Vec<(Labels<'_>, f64)> = parts.iter().map(|(l, n)| (&l[..], *n)).collect();
         self.gauges("memory_max_bytes", help, &rows);

@@ -10,16 +10,16 @@ impl Page {
             (&[("state", "waiting")], figures.waiting as f64),
             (&[("state", "failed")], figures.failed as f64),
         ];
-        self.gauges("operations", "Operations of the cluster document, by how they are.", &states);
+        self.gauges("operations", "Operations in the cluster document, by state.", &states);
         let [waiting, moving, done] = figures.rebuilt.map(|count| count as f64);
         let stages: [(Labels<'_>, f64); 3] = [
             (&[("stage", "waiting")], waiting),
             (&[("stage", "moving")], moving),
             (&[("stage", "done")], done),
         ];
-        let copies = "Copies of this node that are made anew, by how far they are.";
+        let copies = "Replicas being rebuilt on this node, by stage.";
         self.gauges("rebuild_copies", copies, &stages);
-        let bytes = "Bytes of keys and sets in the copies that were made anew.";
+        let bytes = "Bytes of keys and records in the replicas rebuilt so far.";
         self.gauge("rebuild_bytes", bytes, figures.rebuilt_bytes as f64);
     }
 }

@@ -12,21 +12,22 @@ impl Page {
             (&[("kind", "authority")], now.authority_expires as f64),
         ];
         let text =
-            "When this node's certificate, and the first of its authorities, expire, in Unix time.";
+            "Expiry of this node's certificate and of its earliest-expiring CA, in Unix time.";
         self.gauges("tls_expiry_timestamp_seconds", text, &ends);
-        let text = "1 while the files of certificates cannot be used and older ones are in force.";
+        let text =
+            "1 while the certificate files cannot be loaded and the previous ones stay in use.";
         self.gauge("tls_reload_failed", text, u8::from(*reload_failed));
         let begun =
             begun.iter().map(|(port, end, count)| ([("port", *port), ("result", *end)], *count));
         let begun: Vec<_> = begun.collect();
         let counts: Vec<(Labels<'_>, u64)> =
             begun.iter().map(|(labels, count)| (&labels[..], *count)).collect();
-        let text = "Connections that began encrypted, or plain where none may, by how that went.";
+        let text = "TLS handshakes and rejected plaintext connections, by result.";
         self.counters("tls_handshakes_total", text, &counts);
         let named: Vec<_> = PORTS.iter().map(|port| [("port", port.name())]).collect();
         let open: Vec<(Labels<'_>, f64)> =
             named.iter().zip(plain).map(|(labels, count)| (&labels[..], *count as f64)).collect();
-        let text = "Open connections that are plain, or of another node without proof.";
+        let text = "Open connections that are plaintext or have an unauthenticated peer.";
         self.gauges("plain_connections", text, &open);
     }
 }

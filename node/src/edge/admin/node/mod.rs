@@ -1,4 +1,4 @@
-//! The node as its admin port sees it: reads the control thread's state, and runs changes by ballot.
+//! The admin API's backend: reads the control thread's state and commits changes by consensus.
 
 mod repairs;
 pub mod report;
@@ -53,7 +53,9 @@ impl AdminBackend for Backend {
         let failed = self.shared.disk_failed().or_else(|| self.control.failed.borrow().clone());
         let failed = failed.or_else(|| {
             let seconds = self.shared.disk_silent()?.as_secs();
-            Some(format!("the disk has not answered a write for {seconds} s. look at its volume"))
+            Some(format!(
+                "a disk write has been pending for {seconds} s. try: check the node's volume"
+            ))
         });
         let storage = Check::new(CHECK_STORAGE, failed.is_none());
         let storage = match failed {
@@ -159,8 +161,8 @@ impl Backend {
         match self.control.gossip.borrow().newest_document() {
             None => "no cluster yet. try: kvasir init".to_string(),
             Some((heard, _)) => format!(
-                "not a member: the document of epoch {} does not name node {}. try: post a `join` \
-                 of it",
+                "not a member: the cluster document at epoch {} does not list node {}. try: \
+                 submit a `join` operation for it",
                 heard.epoch, self.control.identity.node
             ),
         }

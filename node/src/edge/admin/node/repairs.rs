@@ -51,8 +51,11 @@ impl Backend {
         request.validate(document.partition_bits).map_err(Box::new)?;
         let repairs = &self.shared.repairs;
         if !self.shared.replica.trees().is_on() {
-            let hint = "set repair.enabled in its configuration and restart it";
-            let problem = Problem::new(code::UNAVAILABLE, "this node keeps no hash tree");
+            let hint = "set repair.enabled in the node's configuration and restart it";
+            let problem = Problem::new(
+                code::UNAVAILABLE,
+                "anti-entropy is disabled on this node, so it has no Merkle tree",
+            );
             return Err(Box::new(problem.hint(hint)));
         }
         match request.action {
@@ -74,7 +77,10 @@ impl Backend {
                     operation: None,
                 };
                 if !repairs.request(scope) {
-                    return problem(code::UNAVAILABLE, "too many requested rounds wait already");
+                    return problem(
+                        code::UNAVAILABLE,
+                        "too many requested repair rounds are already queued",
+                    );
                 }
             }
         }

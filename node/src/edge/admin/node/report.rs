@@ -166,10 +166,10 @@ pub fn tell_damage(shared: &Shared, told: &mut Option<DiskDamage>) {
             quarantined_tables,
             damaged_tables,
             lost_ranges,
-            "damaged tables: what was sound is kept, the files are in store/quarantine with a report, and \
-             other copies answer for lost ranges; check this disk"
+            "corrupted SSTables were moved to store/quarantine with a report; intact data was \
+             kept, and other replicas serve the lost ranges; check this disk"
         ),
-        None => tracing::info!("no key range counts as lost any more"),
+        None => tracing::info!("no key ranges are marked as lost any more"),
     }
 }
 

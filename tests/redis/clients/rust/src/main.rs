@@ -41,7 +41,7 @@ fn try_all(client: &mut Connection, name: &str) -> RedisResult<()> {
 
     let refusal = client.lpush::<_, _, i64>("list", "a").expect_err("LPUSH is not there");
     let text = refusal.to_string();
-    assert!(text.contains("LPUSH") && text.contains("refused"), "{text}");
+    assert!(text.contains("LPUSH") && text.contains("not supported"), "{text}");
     assert_eq!(client.ping::<String>()?, "PONG");
     Ok(())
 }
