@@ -4,6 +4,6 @@ description: One Kvasir cluster, as a KVCluster for the Kvasir operator, with it
 type: application
 version: 0.7.0
 appVersion: 0.7.0
-# Older ones refuse the definition: they count its rules as too expensive.
+# Older versions reject the CRD: its validation rules exceed their cost budget.
 kubeVersion: ">=1.30.0-0"
 keywords: [kvasir, database, key-value]

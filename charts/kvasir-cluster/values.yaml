@@ -1,4 +1,4 @@
-# Name of the KVCluster; that of the release when empty. At most 40 characters.
+# Name of the KVCluster; defaults to the release name. At most 40 characters.
 name: ""
 labels: {}
 annotations: {}
@@ -7,23 +7,23 @@ annotations: {}
 # spec.storage.retention says otherwise.
 keep: false
 
-# The spec of the KVCluster: `kubectl explain kvcluster.spec` says what there is. Keep yours in a file and give it to
-# every upgrade (-f my-values.yaml): what an upgrade leaves out goes back to what stands here.
+# The KVCluster spec; `kubectl explain kvcluster.spec` lists the fields. Keep your values in a file and pass it to
+# every upgrade (-f my-values.yaml): omitted values revert to the defaults here.
 #
-# Left out here, and filled in when the cluster is installed: clusterName (the name), image (localhost/kvasir:dev, as the
-# README builds it: there is no release to pull yet), storage.size (20Gi) and tls (certificates that the operator keeps). An
-# upgrade that leaves out clusterName, storage.size, storage.storageClassName, replication, ring or tls keeps what the
-# cluster has, since none of it can simply go back.
-# Whatever renders by `helm template`, as Argo CD does, sees no cluster: give it all of these.
+# On install, the chart fills in clusterName (the KVCluster's name), image (localhost/kvasir:dev, as built in the README;
+# no image is published), storage.size (20Gi) and tls (operator-managed certificates). An upgrade that omits
+# clusterName, storage.size, storage.storageClassName, replication, ring or tls keeps the cluster's current value,
+# because these cannot be reverted.
+# Tools that use `helm template`, such as Argo CD, cannot read the current values: set all of these explicitly.
 spec:
-  # Where `kubectl scale` or an autoscaler changed the number since, an upgrade keeps theirs until this one is changed.
-  # Then helm 4 names the conflict, and --force-conflicts settles it for the values.
+  # An upgrade keeps a count set by `kubectl scale` or an autoscaler until you change this value.
+  # Helm 4 then reports a conflict; --force-conflicts applies this value.
   nodes: 3
 
-# Alerts; needs the CRDs of the Prometheus operator, and the metrics: set spec.monitoring.podMonitor too.
+# Alerting rules. Requires the CRDs of the Prometheus operator; set spec.monitoring.podMonitor to collect the metrics.
 prometheusRule:
   enabled: false
-  # By which a Prometheus chooses it.
+  # Labels for Prometheus to select the PrometheusRule by.
   labels: {}
 
 # A Grafana dashboard in a ConfigMap, for Grafana's sidecar.

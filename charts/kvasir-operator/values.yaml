@@ -1,4 +1,4 @@
-# Image of the operator. There is no release to pull yet: this is what the README builds.
+# Image of the operator. No image is published; the default is the one built in the README.
 image:
   repository: localhost/kvasir-operator
   # The chart's appVersion when empty.
@@ -6,54 +6,53 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# The definitions of KVCluster, KVBackup and KVBackupSchedule, which all releases of a Kubernetes cluster share.
+# The CRDs KVCluster, KVBackup and KVBackupSchedule, shared by all releases in a Kubernetes cluster.
 crds:
-  # Install and upgrade them with this release. Those that another release installed, or kubectl, are left as they are.
+  # Install and upgrade the CRDs with this release, unless another release or kubectl installed them.
   install: true
-  # Upgrade them also where another release or kubectl made them; helm then wants --take-ownership.
+  # Take over CRDs installed by another release or kubectl. Requires Helm's --take-ownership.
   adopt: false
-  # Leave them in place, and with them every KVCluster, when this release is uninstalled.
+  # Keep the CRDs, and therefore every KVCluster, when this release is uninstalled.
   keep: true
 
-# Look after KVClusters of every namespace. Off: of this release's namespace alone, by a Role instead of a
-# ClusterRole.
+# Manage KVClusters in all namespaces, using a ClusterRole. If false, only in the release's namespace, using a Role.
 allNamespaces: false
 
-# How many copies run; one of them leads, the others wait.
+# Number of operator pods. One is elected leader; the others stand by.
 replicas: 1
 
-# What is logged, such as `info` or `info,kvasir_operator=debug`. Logs are JSON.
+# Log filter, such as `info` or `info,kvasir_operator=debug`. Logs are JSON.
 logFilter: info
 
 resources:
   requests: {cpu: 20m, memory: 64Mi}
   limits: {memory: 128Mi}
 
-# Of the pod. Where the platform chooses users itself, as OpenShift does, set runAsUser and runAsGroup to null.
+# Pod security context. On platforms that assign user IDs, such as OpenShift, set runAsUser and runAsGroup to null.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532
   runAsGroup: 65532
   seccompProfile: {type: RuntimeDefault}
 
-# Of the container.
+# Container security context.
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 
 serviceAccount:
-  # Off: `name` is there already, with the rights that this chart would give it.
+  # If false, the ServiceAccount `name` must exist and have the permissions that this chart would grant.
   create: true
-  # Made from the release's name when empty.
+  # Derived from the release name when empty.
   name: ""
   annotations: {}
 
-# Make Role and RoleBinding (or their cluster-wide kin).
+# Create the Roles, ClusterRoles and their bindings.
 rbac:
   create: true
-  # Let the operator see workers and volumes, by a ClusterRole: `spec.repair.replaceAfterSeconds` of a KVCluster needs
-  # it. With allNamespaces it may in any case.
+  # Add a ClusterRole to read Nodes and PersistentVolumes, which `spec.repair.replaceAfterSeconds` of a KVCluster
+  # requires. Implied by allNamespaces.
   workers: false
 
 podAnnotations: {}

@@ -35,17 +35,17 @@ const STEP: Duration = Duration::from_secs(45);
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
     /// What the step is about is not what was seen. Nothing was done; the next pass sees it anew.
-    #[error("{0} has changed since it was looked at")]
+    #[error("{0} changed after the operator read it")]
     Changed(String),
     /// The disruption budget does not let the pod go now. Nothing was done; it is tried again.
-    #[error("the disruption budget does not let pod {pod} go: {why}")]
+    #[error("the disruption budget blocks the eviction of pod {pod}: {why}")]
     Budget {
         pod: String,
         /// What the API server says.
         why: String,
     },
     /// The API server does not know the kind. Nothing was done.
-    #[error("the API server has no {kind}: {help}")]
+    #[error("the API server does not support the kind {kind}: {help}")]
     UnknownKind {
         kind: String,
         /// How to get it, or how to do without.
@@ -56,8 +56,8 @@ pub enum ApplyError {
     NameTaken(String),
     /// A volume is not made larger. It stays as it is, and is asked for again.
     #[error(
-        "{volume} does not grow: {why}; let its StorageClass expand volumes, or set \
-         spec.storage.size back"
+        "cannot expand PVC {volume}: {why}; enable allowVolumeExpansion in its StorageClass, or \
+         revert spec.storage.size"
     )]
     NotGrown {
         /// The claim.
@@ -66,7 +66,7 @@ pub enum ApplyError {
         why: String,
     },
     /// The API server does not take an object as the spec makes it. It stays as it is.
-    #[error("the API server does not take {object} as the spec makes it: {why}")]
+    #[error("the API server rejected {object}, which is generated from the spec: {why}")]
     Invalid {
         /// Its kind and name.
         object: String,
@@ -94,7 +94,7 @@ pub enum ApplyError {
     #[error(transparent)]
     Node(#[from] AskError),
     /// A step that must never be planned. Nothing was done: a defect of the operator.
-    #[error("the operator planned to {0}, which it must never do; please report this")]
+    #[error("internal error: blocked an unsafe plan to {0}; please report this")]
     Defect(String),
 }
 
@@ -159,7 +159,7 @@ impl Hands {
     /// Carries out one step, in time. One that was given up may be done all the same.
     pub async fn take(&self, cluster: &KVCluster, step: &Step) -> Result<(), ApplyError> {
         let done = tokio::time::timeout(STEP, self.carry_out(cluster, step)).await;
-        let why = || format!("no answer within {} s", STEP.as_secs());
+        let why = || format!("no response within {} s", STEP.as_secs());
         done.unwrap_or_else(|_| Err(ApplyError::Api { step: step.words(), why: why() }))
     }
 
@@ -302,7 +302,7 @@ impl Hands {
                     "PodMonitor" => {
                         "install the CRDs of the Prometheus operator, or set spec.monitoring.podMonitor to false"
                     }
-                    _ => "install cert-manager, or take spec.tls.issuerRef away",
+                    _ => "install cert-manager, or remove spec.tls.issuerRef",
                 };
                 Err(ApplyError::UnknownKind { kind: name.kind.clone(), help })
             }
@@ -354,7 +354,10 @@ impl Hands {
         let token = token.map(|token| token.trim().to_owned()).filter(|token| !token.is_empty());
         token.ok_or_else(|| ApplyError::Refused {
             step: "read the admin token".to_owned(),
-            why: format!("Secret {name} has no {}: delete it, and it is made anew", names::TOKEN),
+            why: format!(
+                "Secret {name} has no key {}: delete the Secret so that the operator recreates it",
+                names::TOKEN
+            ),
         })
     }
 
@@ -506,7 +509,7 @@ impl Hands {
         let read = claims.get_opt(name).await.map_err(|error| of(error, words, name))?;
         let uid = patch["metadata"]["uid"].as_str();
         if read.is_none_or(|claim| claim.uid().as_deref() != uid) {
-            return Err(ApplyError::Changed(format!("claim {name}")));
+            return Err(ApplyError::Changed(format!("PVC {name}")));
         }
         let applied = claims.patch(name, &params, &Patch::Apply(&patch)).await;
         applied.map(drop).map_err(|error| of(error, words, name))

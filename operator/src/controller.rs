@@ -158,7 +158,7 @@ async fn reconcile(cluster: Arc<KVCluster>, context: Arc<Context>) -> Result<Act
             Ok(again.map_or_else(Action::await_change, Action::requeue))
         }
         Err(error) => {
-            span.in_scope(|| tracing::warn!(%error, reason, "the pass ended early"));
+            span.in_scope(|| tracing::warn!(%error, reason, "reconciliation did not complete"));
             Err(error)
         }
     }

@@ -51,9 +51,7 @@ pub use status::{
 };
 pub use storage::{Keep, Retention, Storage};
 
-/// A Kvasir cluster.
-///
-/// Nodes are pods of one StatefulSet per rack; data copies per data center are `replication`.
+/// Desired state of a Kvasir cluster. Each node is a pod, and each rack a StatefulSet.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[kube(
     group = "kvasir.dev",
@@ -66,14 +64,14 @@ pub use storage::{Keep, Retention, Storage};
     cel,
     status = "KVClusterStatus",
     derive = "PartialEq",
-    doc = "A Kvasir cluster: a Dynamo-style key-value store, formed, watched and changed by the Kvasir operator.",
+    doc = "A cluster of Kvasir, a Dynamo-style key-value store, managed by the Kvasir operator.",
     scale(
         spec_replicas_path = ".spec.nodes",
         status_replicas_path = ".status.nodes",
         label_selector_path = ".status.selector"
     ),
-    printcolumn(name = "Nodes", type_ = "integer", json_path = ".spec.nodes", description = "Nodes wanted"),
-    printcolumn(name = "Ready", type_ = "integer", json_path = ".status.readyNodes", description = "Nodes that serve"),
+    printcolumn(name = "Nodes", type_ = "integer", json_path = ".spec.nodes", description = "Desired number of nodes"),
+    printcolumn(name = "Ready", type_ = "integer", json_path = ".status.readyNodes", description = "Number of ready nodes"),
     printcolumn(name = "Available", type_ = "string", json_path = r#".status.conditions[?(@.type=="Available")].status"#),
     printcolumn(name = "Progressing", type_ = "string", json_path = r#".status.conditions[?(@.type=="Progressing")].status"#),
     printcolumn(name = "Degraded", type_ = "string", json_path = r#".status.conditions[?(@.type=="Degraded")].status"#),
@@ -82,26 +80,29 @@ pub use storage::{Keep, Retention, Storage};
     printcolumn(name = "Epoch", type_ = "integer", json_path = ".status.ring.epoch", priority = 1),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
     validation = Rule::new("size(self.metadata.name) <= 40")
-        .message("metadata.name has at most 40 characters: the names of pods and their labels are made from it"),
+        .message("metadata.name must be at most 40 characters long: pod names and labels are derived \
+             from it"),
     validation = Rule::new("self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')")
-        .message("metadata.name begins with a letter and has only a-z, 0-9 and -: Services are named after it"),
+        .message("metadata.name must start with a letter and contain only a-z, 0-9 and -: Services \
+             are named after it"),
     validation = Rule::new(concat!(
         "quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0",
         " || (has(self.status) && has(self.status.volumeSize) && ",
         "quantity(string(self.spec.storage.size)).compareTo(quantity(string(self.status.volumeSize))) >= 0)"
     ))
-        .message("storage.size cannot shrink below what the volumes have (status.volumeSize): a volume never gets smaller"),
+        .message("storage.size must not be less than status.volumeSize: volumes cannot shrink"),
     validation = Rule::new(concat!(
         "!has(self.spec.restoreFrom) || has(oldSelf.spec.restoreFrom) || ",
         "!has(oldSelf.status) || !has(oldSelf.status.clusterID)"
     ))
-        .message("restoreFrom is for a new cluster, and this one is formed: create another KVCluster with it"),
+        .message("restoreFrom cannot be added after the cluster is formed: restore into a new KVCluster"),
     validation = Rule::new(concat!(
         "!has(self.spec.restoreFrom) || !has(oldSelf.spec.restoreFrom) || !has(oldSelf.status) || ",
         "!has(oldSelf.status.restore) || oldSelf.status.restore.phase != 'Succeeded' || ",
         "self.spec.restoreFrom == oldSelf.spec.restoreFrom"
     ))
-        .message("restoreFrom was carried out and never is again: leave it as it is or take it away; for another backup create another KVCluster")
+        .message("restoreFrom cannot change after a successful restore: keep or remove it; to restore \
+             another backup, create a new KVCluster")
 )]
 #[x_kube(validation = Rule::new("self.nodes >= self.replication.factors.map(f, f.factor).sum()")
     .message("nodes must be at least the sum of the replication factors: raise nodes, or lower a factor before the cluster is created"))]
@@ -109,37 +110,42 @@ pub use storage::{Keep, Retention, Storage};
         "size(self.topology.racks) == 0 ? size(self.replication.factors) == 1 : ",
         "self.replication.factors.all(f, self.topology.racks.exists(r, r.datacenter == f.datacenter))"
     ))
-    .message("every data center in replication.factors needs a rack in topology.racks that names it; without racks there is one data center"))]
+    .message("every data center in replication.factors needs a rack in topology.racks; without racks, \
+         only one data center is allowed"))]
 #[x_kube(validation = Rule::new(
         "self.topology.racks.all(r, self.replication.factors.exists(f, f.datacenter == r.datacenter))")
-    .message("every rack names a data center that stands in replication.factors"))]
+    .message("every rack's data center must be listed in replication.factors"))]
 #[x_kube(validation = Rule::new("!self.clientService.redis || has(self.access)")
-    .message("without users whoever reaches the Redis port could read and write everything: set access.secretName, or clientService.redis to false"))]
+    .message("the Redis port requires access control, or anyone who reaches it could read and write \
+         all data: set access.secretName, or set clientService.redis to false"))]
 #[x_kube(validation = Rule::new("!has(oldSelf.tls) || has(oldSelf.tls.secretName) || has(self.tls)")
-    .message("tls cannot be taken away, since nodes with and without certificates would refuse each other: set tls.peers and tls.clients to Off"))]
+    .message("tls cannot be removed, because nodes with and without certificates would reject each \
+         other: set tls.peers and tls.clients to Off instead"))]
 #[x_kube(validation = Rule::new(concat!(
         "!has(oldSelf.tls) || has(oldSelf.tls.secretName) || !has(self.tls) || !has(self.tls.secretName) || ",
         "(has(oldSelf.tls.peers) && oldSelf.tls.peers != 'Require')"
     ))
-    .message("nodes with certificates of different authorities would refuse each other: set tls.peers to Prefer first, and tls.secretName once status.tls says so"))]
+    .message("nodes with certificates from different CAs would reject each other: set tls.peers to \
+         Prefer first, wait until status.tls shows it, then set tls.secretName"))]
 #[serde(rename_all = "camelCase")]
 pub struct KVClusterSpec {
-    /// Storage nodes over all racks, 1 to 512; what `kubectl scale` changes. A node that is added
-    /// takes its share of the data; one that is taken away first gives all that it has to the others.
+    /// Total number of Kvasir nodes across all racks, 1 to 512; `kubectl scale` sets this field. A new node
+    /// receives its share of the data. A removed node first transfers its data to the others.
     #[schemars(range(min = 1, max = 512))]
     pub nodes: i32,
 
-    /// Name of the cluster, for people and against mix-ups. It cannot change.
+    /// Name of the cluster, stored on its volumes to detect mix-ups. Immutable.
     #[schemars(length(min = 1, max = 63), pattern("^[a-zA-Z0-9]([-_.a-zA-Z0-9]*[a-zA-Z0-9])?$"))]
     #[x_kube(validation = Rule::new("self == oldSelf")
-        .message("clusterName cannot change: the nodes carry it in the cluster document; create another KVCluster"))]
+        .message("clusterName cannot change: it is stored in the cluster document; create another \
+             KVCluster"))]
     pub cluster_name: String,
 
-    /// Image of the node. A tag or a digest; changing it restarts the nodes one at a time.
+    /// Container image of the nodes, with a tag or digest. Changing it starts a rolling restart.
     #[schemars(length(min = 1, max = 512), pattern(r"^[^\s]+$"))]
     pub image: String,
 
-    /// When the image is pulled.
+    /// Pull policy for the node image.
     #[serde(default)]
     pub image_pull_policy: PullPolicy,
 
@@ -149,50 +155,50 @@ pub struct KVClusterSpec {
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub image_pull_secrets: Vec<SecretName>,
 
-    /// Copies of the data, and how many must answer. Fixed when the cluster is created.
+    /// Replication factors and default consistency levels. Immutable.
     #[serde(default)]
     #[x_kube(validation = Rule::new("self == oldSelf")
-        .message("replication is fixed when the cluster is created: it stands in the cluster document from then on"))]
+        .message("replication is fixed when the cluster is created: it is stored in the cluster \
+             document; create another KVCluster"))]
     pub replication: Replication,
 
-    /// How the ring is cut. Fixed when the cluster is created.
+    /// Partitioning of the hash ring. Immutable.
     #[serde(default)]
     pub ring: Ring,
 
-    /// Racks, and which workers they are.
+    /// Racks, and the placement of pods on Kubernetes nodes.
     #[serde(default)]
     pub topology: Topology,
 
-    /// The volume of each node.
+    /// Persistent volume of each node.
     pub storage: Storage,
 
     /// CPU and memory of the node container.
     #[serde(default)]
     pub resources: Resources,
 
-    /// Settings of the nodes, as `kvasir config example` prints them (sections of settings). A
-    /// wrong one costs one pod: it does not start, and the rollout stops there.
+    /// Node settings by section, as `kvasir config example` prints them. With an invalid setting, the first updated
+    /// pod fails to start and the rollout stops.
     #[serde(default)]
     #[schemars(schema_with = "schema::free_form")]
     pub config: FreeForm,
 
-    /// Additions to the pods: metadata.labels, metadata.annotations and spec, merged by name over
-    /// what the operator makes. What the operator needs for itself cannot be replaced.
+    /// Additions to the pod template: `metadata.labels`, `metadata.annotations` and `spec`. List items are merged
+    /// by name. Fields that the operator reserves cannot be overridden.
     #[serde(default)]
     #[schemars(schema_with = "schema::free_form")]
     pub pod_template: FreeForm,
 
-    /// Run the nodes as user and group 65532. Switch it off where the platform chooses users itself and refuses
-    /// others, as OpenShift does.
+    /// Run the nodes as user and group 65532. Disable this on platforms that assign user IDs, such as OpenShift.
     #[serde(default = "pods::yes")]
     pub fixed_user: bool,
 
-    /// Labels and annotations of everything that is made for the cluster, but for its volumes. Pods that have
-    /// others are replaced one after the other.
+    /// Labels and annotations for all objects created for the cluster, except PVCs. Changing them starts a rolling
+    /// restart.
     #[serde(default)]
     pub object_metadata: ObjectMetadata,
 
-    /// ServiceAccount of the pods, in the same namespace; when absent, one without rights is made.
+    /// ServiceAccount of the pods, in the same namespace. By default the operator creates one without permissions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub service_account_name: Option<String>,
@@ -205,42 +211,42 @@ pub struct KVClusterSpec {
     #[serde(default)]
     pub update_strategy: UpdateStrategy,
 
-    /// Seconds a node gets to stop: it stops taking requests, finishes those in flight and closes
+    /// Seconds allowed for a node to shut down: it stops accepting requests, finishes those in flight and closes
     /// its store.
     #[serde(default = "pods::default_grace")]
     #[schemars(range(min = 5, max = 3600))]
     pub termination_grace_period_seconds: i64,
 
-    /// When all replicas are compared with each other from beginning to end.
+    /// Schedule of full anti-entropy repairs, and automatic replacement of lost nodes.
     #[serde(default)]
     pub repair: RepairSpec,
 
-    /// Objects for Prometheus.
+    /// Prometheus monitoring of the nodes.
     #[serde(default)]
     pub monitoring: Monitoring,
 
-    /// Which traffic reaches the nodes, where the network of the Kubernetes cluster enforces it.
+    /// NetworkPolicy for the nodes. Effective only if the network plugin enforces it.
     #[serde(default)]
     pub network_policy: NetworkPolicySpec,
 
-    /// Certificates, by which connections are encrypted and nodes know each other; when absent, all connections are
-    /// plain.
+    /// TLS for client connections and mutual TLS between nodes. If unset, all connections are plaintext.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsSpec>,
 
-    /// Users and their rights; when absent, every client may read and write.
+    /// Users and their permissions. If unset, every client can read and write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessSpec>,
 
-    /// The backup that a new cluster begins with. It is restored once; until then clients get a retryable error. Removing the field abandons the restore.
+    /// Backup to restore into a new cluster. The restore runs once; until it succeeds, clients get a retryable
+    /// error. Removing the field abandons the restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_from: Option<RestoreFrom>,
 
-    /// Stop all nodes and keep their volumes. Once it is false again they come back with what they had.
+    /// Stop all nodes and keep their volumes. When set back to false, the nodes restart with their data.
     #[serde(default)]
     pub hibernated: bool,
 
-    /// Nothing is changed while this is true; the status is still kept.
+    /// Pause reconciliation. The operator makes no changes but still updates the status.
     #[serde(default)]
     pub paused: bool,
 }

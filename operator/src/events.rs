@@ -129,7 +129,7 @@ fn words(operation: &Operation) -> String {
     };
     let instead = match operation.replaces.is_empty() {
         true => String::new(),
-        false => format!(" in the place of node {}", operation.replaces),
+        false => format!(" replacing node {}", operation.replaces),
     };
     let moved = operation.moved();
     let moved = if moved.is_empty() { moved } else { format!(": {moved}") };
@@ -141,7 +141,7 @@ fn went_on(was: &Operation, now: &Operation) -> Option<Note> {
     let kind = format!("{:?}", now.kind);
     let taken_back = |operation: &Operation| operation.step == OperationStep::Cancelling;
     if taken_back(now) && !taken_back(was) {
-        let (text, action) = (format!("Taking back {}", words(now)), format!("{kind} {}", now.id));
+        let (text, action) = (format!("Cancelling {}", words(now)), format!("{kind} {}", now.id));
         return Some(Note::new(false, &format!("{kind}Cancelled"), &text, &action));
     }
     let quarter = |operation: &Operation| {
@@ -149,7 +149,7 @@ fn went_on(was: &Operation, now: &Operation) -> Option<Note> {
         done.checked_div(operation.moves_total?).filter(|quarter| *quarter > 0)
     };
     let further = quarter(now) > quarter(was);
-    let text = format!("Going on with {}", words(now));
+    let text = format!("Continuing {}", words(now));
     let action = format!("{kind} {} {}/4", now.id, quarter(now).unwrap_or_default());
     further.then(|| Note::new(false, &format!("{kind}Progress"), &text, &action))
 }
@@ -251,8 +251,8 @@ mod tests {
         assert_eq!(told(&join("a"), &moved(11)), []);
         let quarter = told(&moved(11), &moved(12));
         assert_eq!(reasons(&quarter), [("JoinProgress", false)]);
-        let words = "join a of pod demo-default-3 (node n): 12 of 48 copies moved, 1200 bytes";
-        assert_eq!(quarter[0].message, format!("Going on with {words}"));
+        let words = "join a of pod demo-default-3 (node n): 12 of 48 replicas moved, 1200 bytes";
+        assert_eq!(quarter[0].message, format!("Continuing {words}"));
         assert_eq!(told(&moved(12), &moved(23)), []);
         let end = told(&moved(23), &moved(48));
         assert_eq!(reasons(&end), [("JoinProgress", false)]);
@@ -267,7 +267,7 @@ mod tests {
             Some(&KVClusterStatus { operation: Some(moved(48)), ..status(&[]) }),
             &status(&[]),
         );
-        assert!(ended[0].message.contains("48 of 48 copies moved, 4800 bytes"), "{ended:?}");
+        assert!(ended[0].message.contains("48 of 48 replicas moved, 4800 bytes"), "{ended:?}");
     }
 
     #[test]

@@ -109,7 +109,7 @@ impl Candidate {
         while !self.attempt(&mut watched).await {
             tokio::time::sleep(PAUSE).await;
         }
-        tracing::info!(lease = %self.name, me = %self.me, "holds the lease");
+        tracing::info!(lease = %self.name, me = %self.me, "acquired the lease");
     }
 
     /// Renews it and returns when it is lost: then the process ends, so that nothing of what it had
@@ -136,7 +136,7 @@ impl Candidate {
             let params = PostParams::default();
             let released = self.api.replace(&self.name, &params, &lease);
             if let Ok(Err(error)) = tokio::time::timeout(TRY, released).await {
-                tracing::warn!(%error, "the lease was not given up: it runs out by itself");
+                tracing::warn!(%error, "could not release the lease; it will expire");
             }
         }
     }
@@ -150,7 +150,7 @@ impl Candidate {
             }
             Ok(Ok(false)) => self.held.until(None),
             Ok(Err(error)) => {
-                tracing::warn!(%error, lease = %self.name, "the lease was not renewed")
+                tracing::warn!(%error, lease = %self.name, "could not renew the lease")
             }
             Err(_) => {
                 tracing::warn!(lease = %self.name, "the API server is slow to renew the lease")

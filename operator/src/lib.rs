@@ -1,4 +1,4 @@
-//! The operator of Kvasir: turns a `KVCluster` resource into a running ring.
+//! The Kubernetes operator of Kvasir: reconciles `KVCluster` resources and their backups.
 //!
 //! Data flows one way: observe (reads only) -> plan (pure) -> apply (the only writer) -> status.
 

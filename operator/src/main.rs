@@ -23,34 +23,34 @@ use rand::rngs::SysRng;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
-/// Turns KVCluster resources into running rings.
+/// Kubernetes operator for Kvasir clusters and their backups.
 #[derive(Debug, Parser)]
 #[command(
     name = "kvasir-operator",
     version,
     after_help = "\
-Runs in a pod with a service account, or elsewhere with a KUBECONFIG. Looks after the KVClusters of
-its own namespace; with --all-namespaces of every one, which needs a ClusterRole.
+Runs in a pod with a service account, or elsewhere with a KUBECONFIG. Manages the KVClusters in its
+own namespace, or in all namespaces with --all-namespaces, which requires a ClusterRole.
 
 Exit codes: 0 stopped by a signal, 1 error or lease lost, 2 usage."
 )]
 struct Arguments {
-    /// Look after the clusters of every namespace
+    /// Manage clusters in all namespaces
     #[arg(long, env = "KVASIR_OPERATOR_ALL_NAMESPACES")]
     all_namespaces: bool,
-    /// The namespace to look after, and of the lease; the pod's own when left out
+    /// Namespace to manage and to hold the lease in; defaults to the pod's namespace
     #[arg(long, env = "POD_NAMESPACE")]
     namespace: Option<String>,
-    /// Name of this process in the lease; must be its own
+    /// Unique name of this process for leader election
     #[arg(long, env = "POD_NAME", default_value_t = format!("pid-{}", std::process::id()))]
     identity: String,
-    /// Name of the lease by which one of several operators leads
+    /// Name of the Lease used for leader election
     #[arg(long, env = "KVASIR_OPERATOR_LEASE", default_value = "kvasir-operator")]
     lease: String,
-    /// Where probes and metrics are served
+    /// Listen address for health probes and metrics
     #[arg(long, env = "KVASIR_OPERATOR_LISTEN", default_value = "[::]:8080")]
     listen: String,
-    /// What is logged, such as info or info,kvasir_operator=debug
+    /// Log filter, such as info or info,kvasir_operator=debug
     #[arg(long, env = "KVASIR_OPERATOR_LOG", default_value = "info")]
     log: String,
 }
@@ -69,12 +69,12 @@ fn main() -> ExitCode {
     // One thread is enough for what waits on others' answers, and the smallest in memory.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let ended = runtime
-        .map_err(|error| format!("no runtime: {error}"))
+        .map_err(|error| format!("cannot start the async runtime: {error}"))
         .and_then(|runtime| runtime.block_on(run(arguments)));
     match ended {
         Ok(code) => code,
         Err(error) => {
-            tracing::error!(error, "cannot run");
+            tracing::error!(error, "the operator cannot run");
             ExitCode::FAILURE
         }
     }
@@ -82,21 +82,27 @@ fn main() -> ExitCode {
 
 async fn run(arguments: Arguments) -> Result<ExitCode, String> {
     let client = client().await.map_err(|error| {
-        format!("no API server: {error}. Run in a pod with a service account, or set KUBECONFIG")
+        format!(
+            "cannot configure the Kubernetes client: {error}. Run in a pod with a service \
+             account, or set KUBECONFIG"
+        )
     })?;
     let own = arguments.namespace.clone().unwrap_or_else(|| client.default_namespace().to_owned());
     let metrics = Arc::new(Metrics::new().map_err(|error| error.to_string())?);
     let reached = Arc::new(AtomicBool::new(false));
     let health = server::Health { reached: reached.clone(), metrics: metrics.clone() };
     let listener = server::listen(&arguments.listen).await.map_err(|error| {
-        format!("cannot listen on {}: {error}. Choose another with --listen", arguments.listen)
+        format!(
+            "cannot listen on {}: {error}. Choose another address with --listen",
+            arguments.listen
+        )
     })?;
     tokio::spawn(server::serve(listener, health));
     let mut terminate = signal(SignalKind::terminate()).map_err(|error| error.to_string())?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(|error| error.to_string())?;
 
     let version = client.apiserver_version().await;
-    let version = version.map_err(|error| format!("the API server does not answer: {error}"))?;
+    let version = version.map_err(|error| format!("cannot reach the API server: {error}"))?;
     reached.store(true, Ordering::Relaxed);
     tracing::info!(kubernetes = version.git_version, namespace = own, "started");
     let lease = Candidate::new(client.clone(), &own, &arguments.lease, &arguments.identity);
@@ -169,6 +175,8 @@ fn operator(
 /// 256 random bits in hexadecimal.
 fn draw_token() -> Result<String, String> {
     let mut bytes = [0; 32];
-    SysRng.try_fill_bytes(&mut bytes).map_err(|error| format!("no randomness: {error}"))?;
+    SysRng
+        .try_fill_bytes(&mut bytes)
+        .map_err(|error| format!("cannot get random bytes: {error}"))?;
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }

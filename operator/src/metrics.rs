@@ -57,7 +57,7 @@ impl Metrics {
         };
         let duration = HistogramOpts::new(
             "kvasir_operator_pass_duration_seconds",
-            "Time of a pass over one cluster.",
+            "Duration of a reconciliation pass.",
         );
         let duration = Histogram::with_opts(duration.buckets(BOUNDS.to_vec()))?;
         registry.register(Box::new(duration.clone()))?;
@@ -66,29 +66,30 @@ impl Metrics {
         Ok(Self {
             passes: counter(
                 "kvasir_operator_passes_total",
-                "Passes over a cluster, by how they ended.",
+                "Reconciliation passes, by result.",
                 &["result"],
             )?,
             duration,
             writes: counter(
                 "kvasir_operator_writes_total",
-                "Writes to the API server and to nodes, by what was written.",
+                "Writes to the API server and to nodes, by step.",
                 &["step"],
             )?,
             failures: counter(
                 "kvasir_operator_write_failures_total",
-                "Writes that failed, by what was written and why.",
+                "Failed writes, by step and reason.",
                 &["step", "reason"],
             )?,
             leader: gauge("kvasir_operator_leader", "1 while this process holds the lease.")?,
-            clusters: gauge("kvasir_operator_clusters", "KVClusters that are looked after.")?,
+            clusters: gauge("kvasir_operator_clusters", "KVClusters managed by this operator.")?,
             backup_success: of_schedule(
                 "kvasir_operator_backup_last_success_timestamp_seconds",
-                "When a backup of the KVBackupSchedule was complete last; absent before the first.",
+                "Completion time of the schedule's last successful backup; absent before the \
+                 first.",
             )?,
             backup_overdue: of_schedule(
                 "kvasir_operator_backup_overdue",
-                "1 while a complete backup of the KVBackupSchedule is overdue.",
+                "1 while a backup of the KVBackupSchedule is overdue.",
             )?,
             schedules: Mutex::default(),
             last_pass: Mutex::new(None),

@@ -47,7 +47,7 @@ pub trait Exchange: Send + Sync {
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum AskError {
     /// No answer: whether a write was taken is not known. The same may be asked again.
-    #[error("{address} did not answer: {why}")]
+    #[error("{address} did not respond: {why}")]
     Silent {
         /// Who was asked.
         address: String,
@@ -55,7 +55,7 @@ pub enum AskError {
         why: String,
     },
     /// The node refused, and says why. Asking again helps if its code says so.
-    #[error("{address} refused: {problem}")]
+    #[error("{address} refused the request: {problem}")]
     Refused {
         /// Who was asked.
         address: String,
@@ -63,7 +63,7 @@ pub enum AskError {
         problem: Box<Problem>,
     },
     /// The answer cannot be read: a version that this operator does not know.
-    #[error("{address} answered {status} and what this version cannot read: {why}")]
+    #[error("{address} returned status {status} with a body that this version cannot parse: {why}")]
     Unreadable {
         /// Who was asked.
         address: String,
@@ -172,7 +172,7 @@ impl NodeAdmin {
         let exchanged = self.exchange.exchange(&address, self.tls.as_ref(), request);
         let response = tokio::time::timeout(deadline, exchanged)
             .await
-            .map_err(|_| silent(format!("no answer within {} s", deadline.as_secs())))?
+            .map_err(|_| silent(format!("no response within {} s", deadline.as_secs())))?
             .map_err(silent)?;
         read(address, &response)
     }

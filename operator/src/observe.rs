@@ -105,7 +105,7 @@ pub async fn observe(
 pub async fn answered<T>(
     call: impl Future<Output = Result<T, kube::Error>>,
 ) -> Result<T, kube::Error> {
-    let late = || kube::Error::Service(format!("no answer within {} s", ANSWER.as_secs()).into());
+    let late = || kube::Error::Service(format!("no response within {} s", ANSWER.as_secs()).into());
     tokio::time::timeout(ANSWER, call).await.unwrap_or_else(|_| Err(late()))
 }
 

@@ -1,8 +1,8 @@
-//! One pass over one cluster: read it, observe, plan, write the status, take the steps, say what
-//! changed. The order is the safety: the journal in the status is written before anything is done,
-//! under the version that was read, so of two operators one stops here.
+//! One reconciliation pass over a cluster: read, observe, plan, write the status, apply the steps, publish events.
+//! Safety depends on this order: the journal in the status is written first, conditional on the version that was
+//! read, so only one of two concurrent operators proceeds.
 //!
-//! A pass keeps nothing. What it did not finish is seen by the next one.
+//! A pass is stateless. The next one picks up unfinished work.
 
 mod backups;
 
@@ -32,10 +32,10 @@ const TOLD: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 pub enum PassError {
     /// The API server did not answer a read. Nothing was done.
-    #[error("the API server did not answer: {0}")]
+    #[error("cannot read from the API server: {0}")]
     Read(#[from] kube::Error),
     /// The status could not be written, so nothing was done.
-    #[error("nothing was done: {0}")]
+    #[error("no changes were made: {0}")]
     Status(ApplyError),
     /// The one thing that a backup needs could not be written.
     #[error(transparent)]
@@ -44,7 +44,7 @@ pub enum PassError {
     #[error("{}", messages(.0))]
     Steps(Vec<Failure>),
     /// This process may not write any more: another one holds the lease.
-    #[error("the lease was lost: another operator goes on from here")]
+    #[error("lost the lease: another operator takes over")]
     LeaseLost,
 }
 
@@ -147,7 +147,7 @@ impl Operator {
                 continue;
             }
             if looked.elapsed() > FRESH {
-                tracing::warn!(next = %step.words(), "this took long: the cluster is looked at anew");
+                tracing::warn!(next = %step.words(), "the observed state is too old: reconciling again");
                 break;
             }
             self.allowed()?;
@@ -194,9 +194,9 @@ impl Operator {
             let why = match published {
                 Ok(Ok(())) => continue,
                 Ok(Err(error)) => error.to_string(),
-                Err(_) => "no answer in time".to_owned(),
+                Err(_) => "the request timed out".to_owned(),
             };
-            tracing::warn!(why, object = %object.name_any(), "an event was not published");
+            tracing::warn!(why, object = %object.name_any(), "could not publish an event");
         }
     }
 }

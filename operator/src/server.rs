@@ -53,7 +53,7 @@ pub async fn serve(listener: TcpListener, health: Health) {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                tracing::warn!(%error, "no connection was accepted");
+                tracing::warn!(%error, "could not accept a connection");
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             }
@@ -81,15 +81,19 @@ fn answer(health: &Health, method: &str, path: &str) -> Response<Full<Bytes>> {
             Ok(page) => (StatusCode::OK, "text/plain; version=0.0.4", page),
             Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, "text/plain", error.to_string()),
         },
-        ("GET" | "HEAD", "/livez") if health.metrics.stands_still(Instant::now(), STILL) => {
-            (StatusCode::SERVICE_UNAVAILABLE, "text/plain", "passes stand still\n".to_owned())
-        }
-        ("GET" | "HEAD", "/readyz") if !health.reached.load(Ordering::Relaxed) => {
-            (StatusCode::SERVICE_UNAVAILABLE, "text/plain", "no API server yet\n".to_owned())
-        }
+        ("GET" | "HEAD", "/livez") if health.metrics.stands_still(Instant::now(), STILL) => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "text/plain",
+            "reconciliation is stalled\n".to_owned(),
+        ),
+        ("GET" | "HEAD", "/readyz") if !health.reached.load(Ordering::Relaxed) => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "text/plain",
+            "API server not reached yet\n".to_owned(),
+        ),
         ("GET" | "HEAD", "/livez" | "/readyz") => (StatusCode::OK, "text/plain", "ok\n".to_owned()),
         (_, "/metrics" | "/livez" | "/readyz") => {
-            (StatusCode::METHOD_NOT_ALLOWED, "text/plain", "only GET\n".to_owned())
+            (StatusCode::METHOD_NOT_ALLOWED, "text/plain", "only GET is allowed\n".to_owned())
         }
         _ => (StatusCode::NOT_FOUND, "text/plain", "/metrics /livez /readyz\n".to_owned()),
     };

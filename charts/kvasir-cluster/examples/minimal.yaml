@@ -1,4 +1,5 @@
-# The least that makes a cluster: three nodes, three copies, majorities. kubectl apply -f examples/minimal.yaml
+# A minimal cluster: three nodes, replication factor 3, quorum reads and writes.
+# kubectl apply -f examples/minimal.yaml
 apiVersion: kvasir.dev/v1alpha1
 kind: KVCluster
 metadata:

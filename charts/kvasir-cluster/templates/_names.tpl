@@ -1,7 +1,7 @@
 {{- define "kvasir-cluster.name" -}}
 {{- $name := .Values.name | default .Release.Name -}}
 {{- if gt (len $name) 40 -}}
-{{- fail (printf "the KVCluster would be called %q: at most 40 characters. try: --set name=..." $name) -}}
+{{- fail (printf "the KVCluster name %q is longer than 40 characters. try: --set name=..." $name) -}}
 {{- end -}}
 {{- $name -}}
 {{- end -}}

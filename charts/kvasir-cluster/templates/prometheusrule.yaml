@@ -23,8 +23,8 @@ spec:
             severity: critical
             cluster: {{ $cluster | quote }}
           annotations:
-            summary: 'no node of {{ $cluster }} answers'
-            description: 'All pods are gone, or Prometheus does not reach them: `kubectl get pods` says which.'
+            summary: 'no node of {{ $cluster }} is reporting metrics'
+            description: 'All pods are down, or Prometheus cannot reach them. Check `kubectl get pods`.'
         - alert: KvasirDataUnreachable
           expr: |-
             max(kvasir_ring_partitions{ {{- $series }},state="no_owner"}) > 0
@@ -33,8 +33,8 @@ spec:
             severity: critical
             cluster: {{ $cluster | quote }}
           annotations:
-            summary: 'partitions of {{ $cluster }} have no copy on a node that is up'
-            description: 'These keys cannot be read. Bring back the nodes that are down: `kvasir status` names them.'
+            summary: 'partitions of {{ $cluster }} have no live replica'
+            description: 'Their keys cannot be read. Recover the nodes that `kvasir status` lists as down.'
         - alert: KvasirNoQuorum
           expr: |-
             max(kvasir_ring_partitions{ {{- $series }},state="no_quorum"}) > 0
@@ -43,8 +43,8 @@ spec:
             severity: critical
             cluster: {{ $cluster | quote }}
           annotations:
-            summary: 'partitions of {{ $cluster }} lost the majority of their copies'
-            description: 'Quorum reads and writes of these keys fail. Bring back the nodes that are down.'
+            summary: 'partitions of {{ $cluster }} have lost the majority of their replicas'
+            description: 'Quorum reads and writes of their keys fail. Recover the nodes that are down.'
         - alert: KvasirUnderReplicated
           expr: |-
             max(kvasir_ring_partitions{ {{- $series }},state="under_replicated"}) > 0
@@ -53,8 +53,8 @@ spec:
             severity: warning
             cluster: {{ $cluster | quote }}
           annotations:
-            summary: 'partitions of {{ $cluster }} have copies on nodes that are down'
-            description: 'One more failure may cost the majority. `kvasir status` and the pods say which node is down and why.'
+            summary: 'partitions of {{ $cluster }} are under-replicated'
+            description: 'One more failure may lose the quorum. Find the node that is down with `kvasir status` and check its pod.'
         - alert: KvasirSharedMachine
           expr: |-
             max(kvasir_ring_partitions{ {{- $series }},state="shared_machine"}) > 0
@@ -63,8 +63,8 @@ spec:
             severity: warning
             cluster: {{ $cluster | quote }}
           annotations:
-            summary: 'one worker holds several copies of partitions of {{ $cluster }}'
-            description: 'Its loss would take them all. `sharedMachines` in the status names it; bring its pods to different workers.'
+            summary: 'replicas of the same partitions of {{ $cluster }} share a Kubernetes node'
+            description: 'Its failure would lose all of these replicas. Find it under `sharedMachines` in the status and move its pods to different Kubernetes nodes.'
         - alert: KvasirNodeDown
           expr: |-
             max(kvasir_gossip_members{ {{- $series }},state="down"}) > 0
@@ -74,7 +74,7 @@ spec:
             cluster: {{ $cluster | quote }}
           annotations:
             summary: 'a node of {{ $cluster }} is down'
-            description: 'Look at its pod: `kubectl get pods` and `kubectl logs --previous`.'
+            description: 'Check its pod with `kubectl get pods` and `kubectl logs --previous`.'
         - alert: KvasirStorageFailed
           expr: |-
             max by (pod) (kvasir_storage_failed{ {{- $series }}}) > 0 or sum by (pod) (increase(kvasir_storage_failures_total{ {{- $series }}}[1h])) > 0
@@ -84,7 +84,7 @@ spec:
             cluster: {{ $cluster | quote }}
           annotations:
             summary: 'the disk of {{ "{{ $labels.pod }}" }} failed'
-            description: 'The node stopped for it, and starts again if it can. Mend or replace its volume: its log of that time names the file and the error.'
+            description: 'The node stopped and will restart if it can. Repair or replace its volume; the log from that time names the file and the error.'
         - alert: KvasirDiskSilent
           expr: |-
             max by (pod) (kvasir_storage_log_wait_seconds{ {{- $series }}}) > 10
@@ -93,8 +93,8 @@ spec:
             severity: critical
             cluster: {{ $cluster | quote }}
           annotations:
-            summary: 'the disk of {{ "{{ $labels.pod }}" }} does not answer'
-            description: 'Writes wait for it and the node is not ready. Look at its volume; the node goes on by itself once the disk answers.'
+            summary: 'the disk of {{ "{{ $labels.pod }}" }} is not responding'
+            description: 'Writes are blocked and the node is not ready. Check its volume. The node resumes automatically when the disk responds.'
         - alert: KvasirOperationFailed
           expr: |-
             max(kvasir_operations{ {{- $series }},state="failed"}) > 0
@@ -103,8 +103,8 @@ spec:
             severity: warning
             cluster: {{ $cluster | quote }}
           annotations:
-            summary: 'an operation of {{ $cluster }} ended without having done what it was asked for'
-            description: '`kvasir ring status` says which one and why. Ask for it again once the reason is gone.'
+            summary: 'an operation of {{ $cluster }} failed'
+            description: '`kvasir ring status` shows the operation and the cause. Fix the cause and retry it.'
         - alert: KvasirServesNothing
           expr: |-
             max by (pod, reason) (kvasir_node_unfit{ {{- $series }},reason!="starting"}) > 0
@@ -113,8 +113,8 @@ spec:
             severity: critical
             cluster: {{ $cluster | quote }}
           annotations:
-            summary: '{{ "{{ $labels.pod }}" }} serves no data: {{ "{{ $labels.reason }}" }}'
-            description: '`/readyz?verbose` of the node says why and what to do.'
+            summary: '{{ "{{ $labels.pod }}" }} is not serving data: {{ "{{ $labels.reason }}" }}'
+            description: 'See `/readyz?verbose` on the node for the cause and the remedy.'
         - alert: KvasirVolumeCopied
           expr: |-
             sum by (pod) (increase(kvasir_peer_goodbyes_total{ {{- $series }},reason="own_id"}[10m])) > 0
@@ -123,8 +123,8 @@ spec:
             severity: critical
             cluster: {{ $cluster | quote }}
           annotations:
-            summary: '{{ "{{ $labels.pod }}" }} met another process with its own id'
-            description: 'A volume was copied and both copies run. Stop one of them and start it with an empty volume.'
+            summary: '{{ "{{ $labels.pod }}" }} found another process with the same node ID'
+            description: 'A volume was cloned and both nodes are running. Stop one and restart it with an empty volume.'
         - alert: KvasirOtherCluster
           expr: |-
             sum by (pod) (increase(kvasir_peer_goodbyes_total{ {{- $series }},reason="other_cluster"}[10m])) > 0
@@ -133,8 +133,8 @@ spec:
             severity: warning
             cluster: {{ $cluster | quote }}
           annotations:
-            summary: '{{ "{{ $labels.pod }}" }} talks to nodes of another cluster'
-            description: 'A volume or a seed address of another cluster is in use. Both refuse each other; nothing was mixed.'
+            summary: '{{ "{{ $labels.pod }}" }} is in contact with nodes of another cluster'
+            description: 'A volume or seed address of another cluster is in use. The nodes reject each other; no data was mixed.'
         - alert: KvasirRequestsFail
           expr: |-
             sum(rate(kvasir_requests_total{ {{- $series }},class="5xx"}[5m])) > 0.01 * sum(rate(kvasir_requests_total{ {{- $series }}}[5m]))
@@ -143,8 +143,8 @@ spec:
             severity: critical
             cluster: {{ $cluster | quote }}
           annotations:
-            summary: 'more than one request in a hundred to {{ $cluster }} fails'
-            description: '`kvasir_problems_total` by `code` says why.'
+            summary: 'more than 1% of requests to {{ $cluster }} are failing'
+            description: 'See `kvasir_problems_total` by `code` for the cause.'
         - alert: KvasirSlow
           expr: |-
             histogram_quantile(0.99, sum by (le, op) (rate(kvasir_request_duration_seconds_bucket{ {{- $series }},op=~"get|put|delete"}[5m]))) > 1
@@ -153,8 +153,8 @@ spec:
             severity: warning
             cluster: {{ $cluster | quote }}
           annotations:
-            summary: 'one request in a hundred to {{ $cluster }} takes more than a second'
-            description: 'Look at stalls, disks and processors of the nodes.'
+            summary: 'p99 request latency of {{ $cluster }} exceeds one second'
+            description: 'Check the nodes for write stalls, slow disks and CPU saturation.'
         - alert: KvasirStalls
           expr: |-
             sum by (pod) (rate(kvasir_storage_stalls_total{ {{- $series }}}[5m])) > 0
@@ -163,8 +163,8 @@ spec:
             severity: warning
             cluster: {{ $cluster | quote }}
           annotations:
-            summary: 'writes of {{ "{{ $labels.pod }}" }} wait for its disk'
-            description: 'The disk does not keep up with flushes and compactions: a faster class, or more nodes.'
+            summary: 'writes on {{ "{{ $labels.pod }}" }} are stalling'
+            description: 'The disk cannot keep up with flushes and compactions. Use faster storage or add nodes.'
         - alert: KvasirDiskFilling
           expr: |-
             predict_linear(kvasir_disk_free_bytes{ {{- $series }}}[6h], 24 * 3600) < 0 and kvasir_disk_free_bytes{ {{- $series }}} < 0.15 * kvasir_disk_size_bytes{ {{- $series }}}
@@ -174,7 +174,7 @@ spec:
             cluster: {{ $cluster | quote }}
           annotations:
             summary: 'the volume of {{ "{{ $labels.pod }}" }} will be full within a day'
-            description: 'Raise `spec.storage.size`. A node whose disk is full stores no new values: those have a copy less.'
+            description: 'Raise `spec.storage.size`. A node with a full disk stores no new values, so they have one replica fewer.'
         - alert: KvasirDiskFull
           expr: |-
             max by (pod) (kvasir_disk_full{ {{- $series }}}) > 0
@@ -184,7 +184,7 @@ spec:
             cluster: {{ $cluster | quote }}
           annotations:
             summary: 'the disk of {{ "{{ $labels.pod }}" }} is full'
-            description: 'Other nodes store what it has no room for, with a copy less. Raise `spec.storage.size` or add nodes; the missing copies then come by themselves.'
+            description: 'New values are stored only on the other nodes, with one replica fewer. Raise `spec.storage.size` or add nodes; the missing replicas are then repaired automatically.'
         - alert: KvasirBackgroundErrors
           expr: |-
             sum by (pod) (increase(kvasir_storage_background_errors_total{ {{- $series }}}[15m])) > 0
@@ -193,8 +193,8 @@ spec:
             severity: warning
             cluster: {{ $cluster | quote }}
           annotations:
-            summary: 'flushes or compactions of {{ "{{ $labels.pod }}" }} fail'
-            description: 'The log of the pod names file and error.'
+            summary: 'flushes or compactions on {{ "{{ $labels.pod }}" }} are failing'
+            description: 'The pod log names the file and the error.'
         - alert: KvasirDocumentsDiffer
           expr: |-
             max(kvasir_ring_epoch{ {{- $series }}}) - min(kvasir_ring_epoch{ {{- $series }}}) > 0
@@ -204,7 +204,7 @@ spec:
             cluster: {{ $cluster | quote }}
           annotations:
             summary: 'nodes of {{ $cluster }} use different cluster documents'
-            description: 'A node does not hear of the newest: look at its peers and its network.'
+            description: 'A node is not receiving the latest cluster document. Check its peer connections and network.'
         - alert: KvasirCertificateEnds
           expr: |-
             min by (kind) (kvasir_tls_expiry_timestamp_seconds{ {{- $series }}}) - time() < 14 * 86400
@@ -213,8 +213,8 @@ spec:
             severity: warning
             cluster: {{ $cluster | quote }}
           annotations:
-            summary: 'a certificate of {{ $cluster }} ends within two weeks'
-            description: 'Nodes with an expired certificate do not find each other after a restart. `kvasir cert show` names it, `kvasir cert node` makes a new one.'
+            summary: 'a certificate of {{ $cluster }} expires within two weeks'
+            description: 'Nodes with an expired certificate cannot reconnect after a restart. Inspect it with `kvasir cert show` and issue a new one with `kvasir cert node`.'
         - alert: KvasirCertificateEndsSoon
           expr: |-
             min by (kind) (kvasir_tls_expiry_timestamp_seconds{ {{- $series }}}) - time() < 3 * 86400
@@ -223,8 +223,8 @@ spec:
             severity: critical
             cluster: {{ $cluster | quote }}
           annotations:
-            summary: 'a certificate of {{ $cluster }} ends within three days'
-            description: 'Nodes with an expired certificate do not find each other after a restart. `kvasir cert show` names it, `kvasir cert node` makes a new one.'
+            summary: 'a certificate of {{ $cluster }} expires within three days'
+            description: 'Nodes with an expired certificate cannot reconnect after a restart. Inspect it with `kvasir cert show` and issue a new one with `kvasir cert node`.'
         - alert: KvasirCertificatesUnusable
           expr: |-
             max by (pod) (kvasir_tls_reload_failed{ {{- $series }}}) > 0
@@ -233,8 +233,8 @@ spec:
             severity: warning
             cluster: {{ $cluster | quote }}
           annotations:
-            summary: '{{ "{{ $labels.pod }}" }} cannot use its new certificates'
-            description: 'The old ones are in force until they expire. The log of the pod names the file and what is wrong with it.'
+            summary: '{{ "{{ $labels.pod }}" }} cannot load its new certificates'
+            description: 'The old certificates stay in use until they expire. The pod log names the file and the error.'
         - alert: KvasirBackupOverdue
           expr: |-
             max by (schedule) (kvasir_operator_backup_overdue{kvcluster={{ $cluster | quote }}}) > 0
@@ -243,6 +243,6 @@ spec:
             severity: warning
             cluster: {{ $cluster | quote }}
           annotations:
-            summary: 'no backup of {{ $cluster }} was complete in time'
-            description: '`kubectl describe kvbs {{ "{{ $labels.schedule }}" }}` says when the last one was, and why others failed.'
+            summary: 'a backup of {{ $cluster }} is overdue'
+            description: '`kubectl describe kvbs {{ "{{ $labels.schedule }}" }}` shows the last success and the cause of the last failure.'
 {{- end }}

@@ -51,6 +51,6 @@ no release
 {{- if .Values.serviceAccount.create -}}
 {{- .Values.serviceAccount.name | default (include "kvasir-operator.name" .) -}}
 {{- else -}}
-{{- required "serviceAccount.name is needed where serviceAccount.create is off" .Values.serviceAccount.name -}}
+{{- required "serviceAccount.name is required when serviceAccount.create is false" .Values.serviceAccount.name -}}
 {{- end -}}
 {{- end -}}

@@ -6,7 +6,7 @@
 {{- $text := $.Files.Get (printf "files/%s.kvasir.dev.yaml" $name) }}
 {{- $head := printf "metadata:\n  name: %s.kvasir.dev\n" $name }}
 {{- if not (contains $head $text) }}
-{{- fail "the definition in files/ does not begin as crdgen writes it" }}
+{{- fail "a CRD in files/ has an unexpected header: regenerate it with crdgen" }}
 {{- end }}
 {{- $lines := list (trimSuffix "\n" $head) "  labels:" (include "kvasir-operator.labels" $ | indent 4) }}
 {{- if $.Values.crds.keep }}

@@ -106,7 +106,7 @@ impl Hands {
         if !kept || !pod.encrypted {
             return Ok(self.nodes.clone());
         }
-        let (words, name) = ("read the authorities of the nodes", names::certificates(cluster));
+        let (words, name) = ("read the nodes' CA certificates", names::certificates(cluster));
         let secret = self.read_secret(cluster, &name, words).await?;
         let believed = secret.as_ref().and_then(certificates::believed);
         let believed = believed.ok_or_else(|| ApplyError::Changed(format!("Secret {name}")))?;

@@ -104,7 +104,7 @@ async fn run<K, F>(
         async move { passed.await.map(|again| again.map_or_else(Action::await_change, Action::requeue)) }
     };
     let retry = |object: Arc<K>, error: &PassError, _| {
-        tracing::warn!(%error, object = object.name_any(), "the pass ended early");
+        tracing::warn!(%error, object = object.name_any(), "reconciliation did not complete");
         Action::requeue(PAUSE)
     };
     let passes = controller.graceful_shutdown_on(stop).run(reconcile, retry, context);

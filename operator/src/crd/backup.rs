@@ -7,9 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Place;
 
-/// One backup of a cluster.
-///
-/// It is made once, as soon as the cluster serves. Deleting the KVBackup leaves what was stored.
+/// A backup that runs once, as soon as the cluster is available. Immutable. Deleting the KVBackup does not delete
+/// the stored backup.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[kube(
     group = "kvasir.dev",
@@ -22,35 +21,35 @@ use super::Place;
     cel,
     status = "KVBackupStatus",
     derive = "PartialEq",
-    doc = "One backup of a KVCluster into an S3 bucket or a volume.",
+    doc = "A single backup of a KVCluster to an S3 bucket or a volume.",
     printcolumn(name = "Cluster", type_ = "string", json_path = ".spec.cluster"),
     printcolumn(name = "Phase", type_ = "string", json_path = ".status.phase"),
-    printcolumn(name = "Backup", type_ = "string", json_path = ".status.backup", description = "Its name in its place"),
+    printcolumn(name = "Backup", type_ = "string", json_path = ".status.backup", description = "Name of the backup at its destination"),
     printcolumn(name = "Keys", type_ = "integer", json_path = ".status.keys"),
-    printcolumn(name = "Bytes", type_ = "integer", json_path = ".status.valueBytes", description = "Bytes of all values"),
+    printcolumn(name = "Bytes", type_ = "integer", json_path = ".status.valueBytes", description = "Total size of the values"),
     printcolumn(name = "Message", type_ = "string", json_path = ".status.message", priority = 1),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
     validation = Rule::new("size(self.metadata.name) <= 52")
-        .message("metadata.name has at most 52 characters: the name of the Job is made from it")
+        .message("metadata.name must be at most 52 characters long: the Job name is derived from it")
 )]
 #[x_kube(validation = Rule::new("self == oldSelf")
-    .message("a backup is made once: create another KVBackup"))]
+    .message("the spec of a KVBackup cannot change: create another KVBackup"))]
 #[serde(rename_all = "camelCase")]
 pub struct KVBackupSpec {
-    /// Name of the KVCluster, in the same namespace.
+    /// Name of the KVCluster to back up, in the same namespace.
     #[schemars(length(min = 1, max = 40))]
     pub cluster: String,
-    /// Where the backup is kept.
+    /// Destination of the backup. Set exactly one of `s3` and `volume`.
     pub place: Place,
-    /// Buckets of the cluster that are kept; when empty, all.
+    /// Kvasir buckets to back up. If empty, all buckets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 256), inner(length(min = 1, max = 255)))]
     pub buckets: Vec<String>,
-    /// ServiceAccount that the backup runs as, for an S3 server that knows it; when absent, that of the nodes.
+    /// ServiceAccount of the backup Job, for S3 authentication by web identity. Defaults to that of the nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub service_account_name: Option<String>,
-    /// Seconds after which a backup that is not done has failed.
+    /// Seconds after which an unfinished backup fails.
     #[serde(default = "a_day")]
     #[schemars(range(min = 60, max = 2_592_000))]
     pub active_deadline_seconds: i64,
@@ -61,17 +60,17 @@ pub fn a_day() -> i64 {
     86_400
 }
 
-/// How far a backup, or a restore, is.
+/// Phase of a backup or restore.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RunPhase {
-    /// It waits for something: the message says for what.
+    /// Not started; the message gives the reason.
     #[default]
     Pending,
-    /// Its Job runs.
+    /// The Job is running.
     Running,
-    /// It is complete.
+    /// Completed successfully.
     Succeeded,
-    /// It was given up: the message says why, and what to do.
+    /// Failed; the message gives the cause and the remedy.
     Failed,
 }
 
@@ -82,40 +81,40 @@ impl RunPhase {
     }
 }
 
-/// What became of a backup.
+/// Observed state of the backup.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct KVBackupStatus {
-    /// The generation of the spec that all of this was computed from.
+    /// The `metadata.generation` that this status reflects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// How far it is.
+    /// Phase of the backup.
     #[serde(default)]
     pub phase: RunPhase,
-    /// Name of the backup in its place: what `restoreFrom.backup` takes.
+    /// Name of the backup at its destination, for use in `restoreFrom.backup`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 255))]
     pub backup: Option<String>,
-    /// Keys in it.
+    /// Number of keys in the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<i64>,
-    /// Bytes of all values.
+    /// Total size of the backed-up values, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value_bytes: Option<i64>,
-    /// Bytes that were stored for it, packed.
+    /// Compressed size of the backup, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored_bytes: Option<i64>,
-    /// When it began: whatever was acknowledged before is in it.
+    /// Start time of the backup. It includes every write acknowledged before this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Time>,
-    /// When it ended.
+    /// Time at which the backup succeeded or failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub completed_at: Option<Time>,
-    /// What it waits for, or why it failed and what to do.
+    /// Why the backup is pending or failed, or warnings from a successful backup.
     #[serde(default)]
     #[schemars(length(max = 1024))]
     pub message: String,
-    /// `Complete` and `Failed`, as those of a Job.
+    /// The conditions `Complete` and `Failed`, with the same meaning as for a Job.
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     #[schemars(length(max = 8))]
     #[serde(default)]

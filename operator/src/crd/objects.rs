@@ -6,15 +6,15 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Labels and annotations of all objects that are made for the cluster.
+/// Labels and annotations for all objects created for the cluster.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct ObjectMetadata {
-    /// Labels; those that the operator sets itself cannot be replaced.
+    /// Labels to add to the cluster's objects. The operator's own labels cannot be overridden.
     #[serde(default)]
     #[schemars(extend("maxProperties" = 32))]
     pub labels: BTreeMap<String, String>,
-    /// Annotations.
+    /// Annotations to add to the cluster's objects.
     #[serde(default)]
     #[schemars(extend("maxProperties" = 32))]
     pub annotations: BTreeMap<String, String>,
@@ -31,35 +31,36 @@ impl ObjectMetadata {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct ClientService {
-    /// From where it is reached: ClusterIP from within the Kubernetes cluster, NodePort also through a port of every
-    /// worker, LoadBalancer also through one that the platform makes.
+    /// Type of the client Service. ClusterIP is reachable only inside Kubernetes, NodePort adds a port on every
+    /// Kubernetes node, and LoadBalancer adds an external load balancer.
     #[serde(default, rename = "type")]
     pub kind: ServiceType,
-    /// Serve Redis clients too, on port 6379. They show a token of `access` as their password.
+    /// Also serve the Redis protocol, on port 6379. Requires `spec.access`; clients send their token as the
+    /// password.
     #[serde(default)]
     pub redis: bool,
-    /// Annotations, by which platforms take settings of their load balancers.
+    /// Annotations of the client Service, such as load balancer settings.
     #[serde(default)]
     #[schemars(extend("maxProperties" = 32))]
     pub annotations: BTreeMap<String, String>,
-    /// LoadBalancer: which implementation makes it; when absent, the platform's own.
+    /// Load balancer implementation for a Service of type LoadBalancer. Defaults to the platform's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub load_balancer_class: Option<String>,
-    /// LoadBalancer: only clients from these networks, such as 10.0.0.0/8; when empty, all.
+    /// Client IP ranges allowed through the load balancer, such as 10.0.0.0/8. If empty, all are allowed.
     #[serde(default)]
     #[schemars(length(max = 32), inner(length(max = 64)))]
     pub load_balancer_source_ranges: Vec<String>,
 }
 
-/// From where a Service is reached.
+/// Type of a Service.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ServiceType {
-    /// From within the Kubernetes cluster.
+    /// Reachable inside the Kubernetes cluster.
     #[default]
     ClusterIP,
-    /// Through a port of every worker too.
+    /// Also reachable on a port of every Kubernetes node.
     NodePort,
-    /// Through a load balancer of the platform too.
+    /// Also reachable through an external load balancer.
     LoadBalancer,
 }

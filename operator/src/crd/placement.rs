@@ -11,36 +11,40 @@ use super::{Resources, schema};
 /// The rack when `topology.racks` is empty.
 pub const DEFAULT_RACK: &str = "default";
 
-/// Copies of the data, and how many must answer by default.
+/// Replication factors and default consistency levels.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new(at_most_all("readQuorum"))
-    .message("readQuorum is at most the number of copies (the sum of the factors)"))]
+    .message("readQuorum must not exceed the sum of the replication factors"))]
 #[x_kube(validation = Rule::new(at_most_all("writeQuorum"))
-    .message("writeQuorum is at most the number of copies (the sum of the factors)"))]
+    .message("writeQuorum must not exceed the sum of the replication factors"))]
 #[x_kube(validation = Rule::new(overlap())
-    .message("a read may miss an acknowledged write: readQuorum and writeQuorum together must be more than the number of copies, or each of them local_quorum or each_quorum; raise one, or set allowWeakQuorum"))]
+    .message("a read may miss an acknowledged write: readQuorum plus writeQuorum must exceed the sum \
+         of the replication factors, or both must be local_quorum or each_quorum; raise one, or \
+         set allowWeakQuorum"))]
 pub struct Replication {
-    /// Copies (N) in each data center.
+    /// Replication factor (N) of each data center.
     #[serde(default = "one_datacenter")]
     #[schemars(length(min = 1, max = 8))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["datacenter".into()]))]
     pub factors: Vec<DatacenterFactor>,
-    /// Replicas (R) that must answer a read of a bucket without settings of its own: a count, or
-    /// one, quorum, all, local_one, local_quorum (a majority in the data center of the node that was
-    /// asked) or each_quorum (a majority in each). When absent, quorum.
+    /// Read consistency level (R) for buckets that do not set their own: a number of replicas, `one`, `quorum`,
+    /// `all`, `local_one`, `local_quorum` (a majority in the coordinator's data center) or `each_quorum` (a
+    /// majority in every data center). Defaults to `quorum`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::level")]
     pub read_quorum: Option<IntOrString>,
-    /// Copies (W) that must be stored before a write is confirmed, likewise.
+    /// Write consistency level (W) for buckets that do not set their own: how many replicas must store a write
+    /// before it is acknowledged. A number, `one`, `quorum`, `all`, `local_one`, `local_quorum` or `each_quorum`.
+    /// Defaults to `quorum`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::level")]
     pub write_quorum: Option<IntOrString>,
-    /// Take a readQuorum and writeQuorum that do not overlap. Two of local_quorum do, as long as a
-    /// client stays with one data center.
+    /// Allow a `readQuorum` and `writeQuorum` that do not overlap, so that a read may miss an acknowledged write.
+    /// Not needed if both are `local_quorum`, which overlap as long as a client stays in one data center.
     #[serde(default)]
     pub allow_weak_quorum: bool,
-    /// Whether stand-in copies count while owners are down.
+    /// Count fallback replicas toward the quorum while owners are down.
     #[serde(default = "yes")]
     pub sloppy_quorum: bool,
 }
@@ -130,40 +134,40 @@ fn yes() -> bool {
     true
 }
 
-/// Copies in one data center.
+/// Replication factor of one data center.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct DatacenterFactor {
     /// Name of the data center.
     #[schemars(length(min = 1, max = 40), pattern("^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))]
     pub datacenter: String,
-    /// Copies of every key there.
+    /// Number of replicas of each key in this data center.
     #[schemars(range(min = 1, max = 7))]
     pub factor: i32,
 }
 
-/// How the ring is cut.
+/// Partitioning of the hash ring.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new(concat!(
         "has(self.initialPartitions) == has(oldSelf.initialPartitions) && ",
         "(!has(self.initialPartitions) || self.initialPartitions == oldSelf.initialPartitions)"
     ))
-    .message("initialPartitions cannot change: the ring is cut when the cluster is created"))]
+    .message("initialPartitions cannot change: the ring is partitioned when the cluster is created"))]
 #[x_kube(validation = Rule::new(concat!(
         "!has(self.initialPartitions) || self.initialPartitions in ",
         "[16, 32, 64, 128, 256, 512, 1024, 2048, 4096, 8192, 16384, 32768, 65536]"
     ))
-    .message("initialPartitions is a power of two from 16 to 65536"))]
+    .message("initialPartitions must be a power of two from 16 to 65536"))]
 pub struct Ring {
-    /// Partitions at the beginning, a power of two; when absent, near 64 partition replicas for
-    /// each node.
+    /// Initial number of partitions, a power of two. The default gives each node about 64 partition replicas.
+    /// Immutable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 16, max = 65536))]
     pub initial_partitions: Option<i32>,
 }
 
-/// Racks, and which workers they are.
+/// Racks, and the placement of pods on Kubernetes nodes.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new(concat!(
@@ -174,56 +178,58 @@ pub struct Ring {
         "(self.racks.all(r, r.name != 'default' || r.zone == '') && ",
         "oldSelf.racks.all(o, o.name != 'default' || o.zone == '')))"
     ))
-    .message("a rack cannot be given another data center, zone or weight: remove it and add one of another name"))]
+    .message("a rack's data center, zone and weight cannot change: replace it with a rack of a \
+         different name"))]
 #[x_kube(validation = Rule::new(concat!(
         "oldSelf.racks.all(o, self.racks.all(r, r.name != o.name || ",
         "(has(r.storage) && has(r.storage.storageClassName) ? r.storage.storageClassName : '') == ",
         "(has(o.storage) && has(o.storage.storageClassName) ? o.storage.storageClassName : '')))"
     ))
-    .message("the storageClassName of a rack cannot change: volumes do not move between classes; remove the rack and add one of another name"))]
+    .message("a rack's storageClassName cannot change, because volumes cannot move between classes: \
+         replace it with a rack of a different name"))]
 pub struct Topology {
-    /// Racks; the nodes are spread over them evenly. Without any there is one, `default`, in the
-    /// one data center. Where racks are added or removed nodes come in the ones that have too few
-    /// and leave those that have too many, one after the other, each with what it stores.
+    /// Racks over which the nodes are spread evenly. If empty, there is a single rack named `default`. When racks
+    /// are added or removed, nodes and their data migrate one at a time.
     #[serde(default)]
     #[schemars(length(max = 32))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
     pub racks: Vec<Rack>,
-    /// Take two nodes on one worker. Copies of a key never share a worker all the same, so this
-    /// needs as many workers as copies; meant for trials. Of the nodes on one worker an eviction takes one; to drain
-    /// it of all: `kubectl drain WORKER --disable-eviction --pod-selector=kvasir.dev/cluster=NAME`.
+    /// Allow several Kvasir nodes on one Kubernetes node; intended for testing. Replicas of a key still never share
+    /// a Kubernetes node, so each replica needs one. Eviction removes only one of the pods that share a Kubernetes
+    /// node; to drain all, run `kubectl drain NODE --disable-eviction --pod-selector=kvasir.dev/cluster=NAME`.
     #[serde(default)]
     pub allow_multiple_nodes_per_worker: bool,
 }
 
-/// One rack: a StatefulSet of its own.
+/// A rack, which runs as one StatefulSet.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct Rack {
-    /// Name; part of the names of its pods. Another name is another rack.
+    /// Name of the rack, used in pod names. Renaming a rack replaces it with a new one.
     #[schemars(length(min = 1, max = 11), pattern("^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))]
     pub name: String,
-    /// The data center that it belongs to. It cannot change.
+    /// Data center of the rack. Immutable.
     #[serde(default = "default_datacenter")]
     #[schemars(length(min = 1, max = 40))]
     pub datacenter: String,
-    /// Only workers with this `topology.kubernetes.io/zone`; empty for any. It cannot change.
+    /// Restricts the rack to Kubernetes nodes with this `topology.kubernetes.io/zone`. If empty, any zone.
+    /// Immutable.
     #[serde(default)]
     #[schemars(length(max = 63))]
     pub zone: String,
-    /// Only workers with these labels.
+    /// Restricts the rack to Kubernetes nodes with these labels.
     #[serde(default)]
     #[schemars(extend("maxProperties" = 16))]
     pub node_selector: std::collections::BTreeMap<String, String>,
-    /// Share of the data that its nodes hold, relative to those of other racks in the data center: 200 is twice
-    /// what 100 is. It cannot change.
+    /// Relative share of data for each node of the rack: a node with weight 200 holds twice as much as one with 100
+    /// in the same data center. Immutable.
     #[serde(default = "usual_weight")]
     #[schemars(range(min = 1, max = 10_000))]
     pub weight: i32,
-    /// CPU and memory of its nodes; when absent, as `spec.resources` says.
+    /// CPU and memory of the rack's nodes. Defaults to `spec.resources`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
-    /// The volumes of its nodes, where they differ from `spec.storage`.
+    /// Overrides `spec.storage` for the rack's nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<RackStorage>,
 }
@@ -235,17 +241,17 @@ fn usual_weight() -> i32 {
     USUAL_WEIGHT
 }
 
-/// The volumes of a rack, where they differ from `spec.storage`.
+/// Overrides of `spec.storage` for one rack.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct RackStorage {
-    /// Size of each volume. It may grow; volumes that are larger stay as they are.
+    /// Size of each volume in the rack. Increasing it expands the volumes; larger volumes are left unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::quantity")]
     #[x_kube(validation = Rule::new("quantity(string(self)).compareTo(quantity('64Mi')) >= 0")
-        .message("storage.size is at least 64Mi"))]
+        .message("storage.size must be at least 64Mi"))]
     pub size: Option<Quantity>,
-    /// Class of the volumes. It cannot change.
+    /// StorageClass of the rack's volumes. Immutable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub storage_class_name: Option<String>,

@@ -13,15 +13,15 @@ use super::schema;
 /// An object that is kept as it was given.
 pub type FreeForm = Map<String, Value>;
 
-/// When the image is pulled.
+/// Image pull policy.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PullPolicy {
-    /// If the worker does not have it.
+    /// Pull if the Kubernetes node does not have the image.
     #[default]
     IfNotPresent,
-    /// At every start.
+    /// Pull at every start.
     Always,
-    /// Not at all.
+    /// Never pull.
     Never,
 }
 
@@ -29,7 +29,7 @@ pub enum PullPolicy {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct SecretName {
-    /// Its name.
+    /// Name of the Secret.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
 }
@@ -38,11 +38,11 @@ pub struct SecretName {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct Resources {
-    /// What the scheduler sets aside.
+    /// Resources that the scheduler reserves for the node container.
     #[serde(default = "default_requests")]
     #[schemars(schema_with = "schema::amounts")]
     pub requests: BTreeMap<String, Quantity>,
-    /// What it may use at most. A memory limit must leave room for the caches in `config`.
+    /// Resource limits of the node container. The memory limit must allow for the caches set in `spec.config`.
     #[serde(default = "default_limits")]
     #[schemars(schema_with = "schema::amounts")]
     pub limits: BTreeMap<String, Quantity>,
@@ -69,10 +69,11 @@ fn default_limits() -> BTreeMap<String, Quantity> {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct UpdateStrategy {
-    /// Who replaces them.
+    /// With RollingUpdate, the operator replaces outdated pods one at a time while the ring is healthy. With
+    /// OnDelete, a pod is updated only when you delete it.
     #[serde(default, rename = "type")]
     pub kind: UpdateType,
-    /// Seconds that a replaced node must be ready before the next one goes.
+    /// Seconds that a restarted node must be ready before the next one is restarted.
     #[serde(default = "default_min_ready")]
     #[schemars(range(min = 0, max = 3600))]
     pub min_ready_seconds: i32,
@@ -93,36 +94,36 @@ pub fn default_grace() -> i64 {
     60
 }
 
-/// Who replaces pods.
+/// How outdated pods are replaced.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum UpdateType {
-    /// The operator: one at a time, and only while the ring is healthy.
+    /// The operator replaces them one at a time, and only while the ring is healthy.
     #[default]
     RollingUpdate,
-    /// Whoever deletes a pod.
+    /// A pod is updated only when it is deleted.
     OnDelete,
 }
 
-/// Objects for Prometheus.
+/// Prometheus monitoring of the nodes.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct Monitoring {
-    /// Make a PodMonitor; needs the CRDs of the Prometheus operator.
+    /// Create a PodMonitor. Requires the CRDs of the Prometheus operator.
     #[serde(default)]
     pub pod_monitor: bool,
-    /// How often it scrapes.
+    /// Scrape interval of the PodMonitor.
     #[serde(default = "default_interval")]
     #[schemars(length(max = 16), pattern("^[0-9]+(ms|s|m|h)$"))]
     pub interval: String,
-    /// Labels of the PodMonitor, by which a Prometheus chooses it.
+    /// Labels of the PodMonitor, for Prometheus to select it by.
     #[serde(default)]
     #[schemars(extend("maxProperties" = 16))]
     pub labels: BTreeMap<String, String>,
-    /// Changes to the labels of targets before they are scraped: `relabelings` of a PodMonitor.
+    /// The PodMonitor's `relabelings`, applied to targets before scraping.
     #[serde(default)]
     #[schemars(schema_with = "schema::rules")]
     pub relabelings: Vec<FreeForm>,
-    /// Changes to what was scraped, such as metrics that are dropped: `metricRelabelings` of a PodMonitor.
+    /// The PodMonitor's `metricRelabelings`, applied to scraped samples, for example to drop metrics.
     #[serde(default)]
     #[schemars(schema_with = "schema::rules")]
     pub metric_relabelings: Vec<FreeForm>,
@@ -144,20 +145,20 @@ fn default_interval() -> String {
     "30s".to_owned()
 }
 
-/// Which traffic reaches the nodes.
+/// NetworkPolicy for the nodes.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct NetworkPolicySpec {
-    /// Make a NetworkPolicy: peers among themselves, clients to the client port, the operator and
-    /// metrics to the admin port.
+    /// Create a NetworkPolicy that admits the cluster's nodes to the peer port, clients to the client port, and the
+    /// operator and metrics scrapers to the admin port.
     #[serde(default = "yes")]
     pub enabled: bool,
-    /// Who may reach the client port; when empty, everyone.
+    /// NetworkPolicy peers allowed to reach the client port. If empty, all are allowed.
     #[serde(default)]
     #[schemars(schema_with = "schema::peers")]
     pub clients: Vec<FreeForm>,
-    /// Who may scrape the metrics, which are on the admin port; when empty, every namespace if there is a PodMonitor
-    /// and nobody otherwise.
+    /// NetworkPolicy peers allowed to scrape metrics on the admin port. If empty, all namespaces are allowed when
+    /// `spec.monitoring.podMonitor` is true, and none otherwise.
     #[serde(default)]
     #[schemars(schema_with = "schema::peers")]
     pub metrics: Vec<FreeForm>,

@@ -3,30 +3,31 @@
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
-/// Nodes compare their replicas in the background all the time (`repair` in their settings). Besides, a
-/// round of everything is asked for after every change of the topology and by schedule, and one of all
-/// that a node has when it comes back after a long absence.
+/// Nodes run anti-entropy continuously (`repair` in their settings). In addition, the operator requests a full
+/// repair on a schedule and after every topology change, and repairs a node that returns from a long outage.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("self.overdueAfterSeconds > self.intervalSeconds")
-    .message("repair.overdueAfterSeconds must be more than repair.intervalSeconds: a repair takes time"))]
+    .message("repair.overdueAfterSeconds must exceed repair.intervalSeconds, so that a repair has \
+         time to finish"))]
 pub struct RepairSpec {
-    /// Seconds from the end of one round to the next; 0: only after changes of the topology.
+    /// Seconds from the end of one full repair to the start of the next. With 0, full repairs run only after
+    /// topology changes.
     #[serde(default = "daily")]
     #[schemars(range(min = 0, max = 31_536_000))]
     pub interval_seconds: i64,
-    /// Seconds after the last complete round from which the condition RepairOverdue is true.
+    /// Seconds after the last complete repair at which the RepairOverdue condition becomes true.
     #[serde(default = "three_days")]
     #[schemars(range(min = 600, max = 63_072_000))]
     pub overdue_after_seconds: i64,
-    /// Seconds that a node may be away until all that it has is compared once it is back. Others keep
-    /// notes of what it missed for `handoff.hints_max_age`.
+    /// Seconds of downtime after which all replicas of a node are repaired when it returns. Other nodes keep hints
+    /// for it for `handoff.hints_max_age`.
     #[serde(default = "three_hours")]
     #[schemars(range(min = 0, max = 31_536_000))]
     pub after_away_seconds: i64,
-    /// Seconds after which a node gets a new volume once its worker is gone for good, so that its copies are made anew
-    /// from the others; 0: never. Gone for good means that Kubernetes has no such worker any more, nor any other that
-    /// could use the volume.
+    /// Seconds after the loss of a Kubernetes node at which the operator deletes the affected PVC, so that its
+    /// replicas are rebuilt on a new volume; 0 disables this. Applies only if the Node object no longer exists and
+    /// no other Kubernetes node can mount the volume.
     #[serde(default)]
     #[schemars(range(min = 0, max = 31_536_000))]
     pub replace_after_seconds: i64,

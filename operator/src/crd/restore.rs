@@ -7,17 +7,17 @@ use serde::{Deserialize, Serialize};
 use super::backup::RunPhase;
 use super::{KVCluster, Place};
 
-/// The backup that a new cluster begins with.
+/// Backup to restore into a new cluster.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreFrom {
-    /// Where backups are kept.
+    /// Backup destination to restore from. Set exactly one of `s3` and `volume`.
     pub place: Place,
-    /// Name of the backup; when absent, the newest one of all buckets.
+    /// Name of the backup to restore. Defaults to the latest backup that covers all buckets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 255), pattern("^[a-zA-Z0-9]"))]
     pub backup: Option<String>,
-    /// ServiceAccount that the restore runs as, for an S3 server that knows it; when absent, that of the nodes.
+    /// ServiceAccount of the restore Job, for S3 authentication by web identity. Defaults to that of the nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub service_account_name: Option<String>,
@@ -32,30 +32,30 @@ impl KVCluster {
     }
 }
 
-/// What became of `spec.restoreFrom`. Once it succeeded, nothing is ever restored again.
+/// State of the restore requested by `spec.restoreFrom`. A successful restore is never repeated.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreStatus {
-    /// How far it is.
+    /// Phase of the restore.
     #[serde(default)]
     pub phase: RunPhase,
-    /// Name of the backup.
+    /// Name of the backup selected for the restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 255))]
     pub backup: Option<String>,
-    /// Keys that were restored.
+    /// Number of keys restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<i64>,
-    /// Bytes of their values.
+    /// Total size of the restored values, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value_bytes: Option<i64>,
-    /// When it began.
+    /// Start time of the restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Time>,
-    /// When it ended.
+    /// Time at which the restore succeeded or failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub completed_at: Option<Time>,
-    /// What it waits for, or why it failed and what to do.
+    /// Why the restore is pending or failed, or warnings from a successful restore.
     #[serde(default)]
     #[schemars(length(max = 1024))]
     pub message: String,

@@ -6,9 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Place, backup};
 
-/// Backups of a cluster by schedule.
-///
-/// Kubernetes starts them, by a CronJob. One that is due while another runs waits for it.
+/// Scheduled backups of a cluster, run by a CronJob. A backup that is due while the previous one is running waits
+/// for it.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[kube(
     group = "kvasir.dev",
@@ -21,77 +20,79 @@ use super::{Place, backup};
     cel,
     status = "KVBackupScheduleStatus",
     derive = "PartialEq",
-    doc = "Backups of a KVCluster by schedule, into an S3 bucket or a volume.",
+    doc = "Scheduled backups of a KVCluster to an S3 bucket or a volume.",
     printcolumn(name = "Cluster", type_ = "string", json_path = ".spec.cluster"),
     printcolumn(name = "Schedule", type_ = "string", json_path = ".spec.schedule"),
     printcolumn(name = "Suspended", type_ = "boolean", json_path = ".spec.suspend"),
     printcolumn(name = "Last success", type_ = "date", json_path = ".status.lastSuccessfulTime"),
-    printcolumn(name = "Backup", type_ = "string", json_path = ".status.lastBackup.name", description = "The newest one"),
+    printcolumn(name = "Backup", type_ = "string", json_path = ".status.lastBackup.name", description = "Name of the latest complete backup"),
     printcolumn(name = "Overdue", type_ = "string", json_path = r#".status.conditions[?(@.type=="BackupOverdue")].status"#),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
     validation = Rule::new("size(self.metadata.name) <= 45")
-        .message("metadata.name has at most 45 characters: the name of the CronJob is made from it")
+        .message("metadata.name must be at most 45 characters long: the CronJob name is derived from it")
 )]
 #[x_kube(validation = Rule::new("self.cluster == oldSelf.cluster")
     .message("cluster cannot change: create another KVBackupSchedule"))]
 #[serde(rename_all = "camelCase")]
 pub struct KVBackupScheduleSpec {
-    /// Name of the KVCluster, in the same namespace.
+    /// Name of the KVCluster to back up, in the same namespace. Immutable.
     #[schemars(length(min = 1, max = 40))]
     pub cluster: String,
-    /// When a backup begins, as crontab has it: minute, hour, day of the month, month, day of the week. `30 4 * * *` is
-    /// every day at half past four, `@hourly` every full hour.
+    /// Backup schedule in cron format: minute, hour, day of month, month, day of week. `30 4 * * *` runs daily at
+    /// 04:30, and `@hourly` at the start of every hour.
     #[schemars(length(min = 1, max = 128))]
     pub schedule: String,
-    /// Time zone of the schedule, such as `Europe/Berlin`; when absent, that of Kubernetes itself, mostly UTC.
+    /// Time zone of the schedule, such as `Europe/Berlin`. Defaults to that of the Kubernetes control plane,
+    /// usually UTC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64))]
     pub time_zone: Option<String>,
-    /// Begin no backup while this is true. One that runs comes to its end.
+    /// Do not start new backups. A running backup continues.
     #[serde(default)]
     pub suspend: bool,
-    /// How many backups of this cluster with the same `buckets` are kept; older ones are removed after each success. When absent, all.
+    /// Number of backups to retain, counting only those of this cluster with the same `buckets`. Older ones are
+    /// deleted after each successful backup. If unset, all are retained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 100_000))]
     pub keep: Option<i32>,
-    /// Where the backups are kept.
+    /// Destination of the backups. Set exactly one of `s3` and `volume`.
     pub place: Place,
-    /// Buckets of the cluster that are kept; when empty, all.
+    /// Kvasir buckets to back up. If empty, all buckets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 256), inner(length(min = 1, max = 255)))]
     pub buckets: Vec<String>,
-    /// ServiceAccount that backups run as, for an S3 server that knows it; when absent, that of the nodes.
+    /// ServiceAccount of the backup Jobs, for S3 authentication by web identity. Defaults to that of the nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub service_account_name: Option<String>,
-    /// Seconds after which a backup that is not done has failed.
+    /// Seconds after which an unfinished backup fails.
     #[serde(default = "backup::a_day")]
     #[schemars(range(min = 60, max = 2_592_000))]
     pub active_deadline_seconds: i64,
-    /// Seconds after the last success from which the condition BackupOverdue is true. When absent, half as long again
-    /// as the longest time between two backups: 36 hours for one a day.
+    /// Seconds after the last successful backup at which the BackupOverdue condition becomes true. Defaults to 1.5
+    /// times the longest interval of the schedule: 36 hours for a daily backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 60, max = 63_072_000))]
     pub overdue_after_seconds: Option<i64>,
 }
 
-/// What became of the backups.
+/// Observed state of the backup schedule.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct KVBackupScheduleStatus {
-    /// The generation of the spec that all of this was computed from.
+    /// The `metadata.generation` that this status reflects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// When one was complete last.
+    /// Completion time of the latest successful backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_successful_time: Option<Time>,
-    /// The newest complete one.
+    /// The latest successful backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_backup: Option<BackupMade>,
-    /// The newest that failed.
+    /// The latest failed backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failure: Option<BackupFailure>,
-    /// `Valid` and `BackupOverdue`.
+    /// The conditions `Valid` and `BackupOverdue`.
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     #[schemars(length(max = 8))]
     #[serde(default)]
@@ -102,19 +103,19 @@ pub struct KVBackupScheduleStatus {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupMade {
-    /// Its name in its place: what `restoreFrom.backup` takes.
+    /// Name of the backup at its destination, for use in `restoreFrom.backup`.
     #[schemars(length(max = 255))]
     pub name: String,
-    /// When it began: whatever was acknowledged before is in it.
+    /// Start time of the backup. It includes every write acknowledged before this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Time>,
-    /// Keys in it.
+    /// Number of keys in the backup.
     #[serde(default)]
     pub keys: i64,
-    /// Bytes of all values.
+    /// Total size of the backed-up values, in bytes.
     #[serde(default)]
     pub value_bytes: i64,
-    /// Bytes that were stored for it, packed.
+    /// Compressed size of the backup, in bytes.
     #[serde(default)]
     pub stored_bytes: i64,
 }
@@ -123,12 +124,12 @@ pub struct BackupMade {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupFailure {
-    /// When it was given up.
+    /// Time at which the backup failed.
     pub time: Time,
-    /// Its Job.
+    /// Name of the failed Job.
     #[schemars(length(max = 253))]
     pub job: String,
-    /// Why, and what to do.
+    /// Cause of the failure and its remedy.
     #[schemars(length(max = 1024))]
     pub message: String,
 }

@@ -58,16 +58,18 @@ pub fn peers(_: &mut SchemaGenerator) -> Schema {
             "type": "object",
             "minProperties": 1,
             "properties": {
-                "podSelector": selector("Pods with these labels, of this namespace or of those of namespaceSelector."),
-                "namespaceSelector": selector("Pods of the namespaces with these labels."),
+                "podSelector": selector("Selects pods by label, in this namespace or in those matched by \
+                     namespaceSelector."),
+                "namespaceSelector": selector("Selects namespaces by label. Without podSelector, all their pods match."),
                 "ipBlock": {
-                    "description": "Addresses of a network; without the other two.",
+                    "description": "Selects an IP range. Cannot be combined with podSelector or \
+                         namespaceSelector.",
                     "type": "object",
                     "required": ["cidr"],
                     "properties": {
-                        "cidr": {"description": "Such as 10.0.0.0/8.", "type": "string", "maxLength": 64},
+                        "cidr": {"description": "IP range in CIDR notation, such as 10.0.0.0/8.", "type": "string", "maxLength": 64},
                         "except": {
-                            "description": "Networks within it that are left out.",
+                            "description": "IP ranges to exclude from cidr.",
                             "type": "array",
                             "maxItems": 32,
                             "items": {"type": "string", "maxLength": 64},

@@ -1,35 +1,38 @@
-//! Who can read along on a connection, and who may do what.
+//! TLS and access control settings.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Encrypted connections. Unless it names a Secret, the operator keeps the certificates of the nodes itself.
+/// TLS settings. The operator manages the node certificates unless `secretName` is set.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new(concat!(
         "!has(self.secretName) || ",
         "!(has(self.issuerRef) || has(self.peers) || has(self.clients) || has(self.extraNames))"
     ))
-    .message("a Secret of your own brings its names and levels: leave out peers, clients, extraNames and issuerRef, or secretName"))]
+    .message("secretName cannot be combined with peers, clients, extraNames or issuerRef: the Secret \
+         defines the names and TLS levels itself"))]
 pub struct TlsSpec {
-    /// Secret of your own in the same namespace with `tls.crt`, `tls.key` and `ca.crt`, as `kvasir cert node` makes
-    /// them. All nodes take the same; they see within two minutes that it changed. Its key `levels` says which
-    /// connections the ports take: both kinds without it.
+    /// Your own Secret in the same namespace, with `tls.crt`, `tls.key` and `ca.crt` as written by `kvasir cert
+    /// node`. All nodes share it and load changes within two minutes. Its optional key `levels` sets the TLS level
+    /// of each port; by default ports accept both plaintext and TLS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub secret_name: Option<String>,
-    /// Issuer of cert-manager that certificates come from; when absent, the operator makes an authority for this cluster.
+    /// The cert-manager issuer of the node certificates. If unset, the operator creates a CA for this cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issuer_ref: Option<IssuerRef>,
-    /// Connections between nodes; when absent, Require. A change takes some minutes, and no node is cut off by it.
+    /// TLS level between nodes: Off (plaintext only), Prefer (plaintext or TLS) or Require (mutual TLS only).
+    /// Defaults to Require. A change takes a few minutes and isolates no node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peers: Option<TlsLevel>,
-    /// Connections of HTTP and Redis clients; when absent, Prefer.
+    /// TLS level for HTTP and Redis clients: Off (plaintext only), Prefer (plaintext or TLS) or Require (TLS only).
+    /// Defaults to Prefer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clients: Option<TlsLevel>,
-    /// DNS names and IP addresses at which clients reach the nodes, besides those that Kubernetes gives them.
+    /// DNS names and IP addresses to add to the node certificate, besides the names that Kubernetes assigns.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), inner(length(min = 1, max = 253)))]
     pub extra_names: Vec<String>,
@@ -50,42 +53,42 @@ impl TlsSpec {
     }
 }
 
-/// Which connections a port takes.
+/// Which connections a port accepts.
 #[derive(
     JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord,
 )]
 pub enum TlsLevel {
-    /// Plain ones alone.
+    /// Plaintext only.
     Off,
-    /// Plain and encrypted ones.
+    /// Plaintext or TLS.
     #[default]
     Prefer,
-    /// Encrypted ones alone; other nodes show a certificate of the same cluster.
+    /// TLS only; peers must present a certificate of the same cluster.
     Require,
 }
 
-/// Which connections the ports take.
+/// TLS levels of the ports.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct TlsLevels {
-    /// Those of other nodes.
+    /// TLS level between nodes.
     pub peers: TlsLevel,
-    /// Those of HTTP and Redis clients.
+    /// TLS level for HTTP and Redis clients.
     pub clients: TlsLevel,
 }
 
-/// An issuer of cert-manager.
+/// Reference to a cert-manager issuer.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct IssuerRef {
-    /// Its name: an Issuer is in the same namespace.
+    /// Name of the issuer. An Issuer must be in the same namespace.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// Issuer, ClusterIssuer, or the kind of an issuer from elsewhere.
+    /// Kind of the issuer: Issuer, ClusterIssuer, or the kind of an external issuer.
     #[serde(default = "issuer")]
     #[schemars(length(min = 1, max = 63))]
     pub kind: String,
-    /// Its API group.
+    /// API group of the issuer.
     #[serde(default = "cert_manager")]
     #[schemars(length(min = 1, max = 253))]
     pub group: String,
@@ -99,30 +102,30 @@ fn cert_manager() -> String {
     "cert-manager.io".to_owned()
 }
 
-/// The certificates that the operator keeps, as the nodes mount them.
+/// State of the operator-managed certificates that the nodes mount.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct TlsState {
-    /// Which connections between nodes are taken now.
+    /// Current TLS level between nodes.
     pub peers: TlsLevel,
-    /// Which connections of clients are.
+    /// Current TLS level for clients.
     pub clients: TlsLevel,
-    /// Until when the certificate is good; it is renewed a month before.
+    /// Expiry time of the node certificate. It is renewed a month earlier.
     pub expires_at: Time,
-    /// Until when the authority is.
+    /// Expiry time of the CA certificate.
     pub authority_expires_at: Time,
-    /// What the next step of a change waits for; empty when all is as wanted.
+    /// What the next step of a TLS change is waiting for. Empty if no change is pending.
     #[serde(default)]
     #[schemars(length(max = 1024))]
     pub waits_for: String,
 }
 
-/// Who may do what.
+/// Access control.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct AccessSpec {
-    /// Secret in the same namespace with the access file under the key `access.yaml`. The nodes see within two minutes
-    /// that it changed.
+    /// Secret in the same namespace with the access file under the key `access.yaml`. The nodes load changes within
+    /// two minutes.
     #[schemars(length(min = 1, max = 253))]
     pub secret_name: String,
 }

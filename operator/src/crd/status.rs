@@ -14,26 +14,26 @@ use super::{RestoreStatus, TlsState, schema};
 
 /// Types of conditions.
 pub mod condition {
-    /// Nodes wanted are there and serve, nothing is under way, nothing is wrong: what to wait for.
+    /// All desired nodes are ready, no change is in progress, and the cluster is not degraded.
     pub const READY: &str = "Ready";
-    /// All data can be read and written at the default levels.
+    /// All data can be read and written at the default consistency levels.
     pub const AVAILABLE: &str = "Available";
-    /// Something is under way.
+    /// A change is in progress.
     pub const PROGRESSING: &str = "Progressing";
-    /// Something is wrong, though it may still serve.
+    /// The cluster has a fault, but may still serve requests.
     pub const DEGRADED: &str = "Degraded";
-    /// The cluster was formed. Set once, never taken back: such a cluster is never formed again.
+    /// The cluster has been formed. Never reset, so that a cluster is never formed twice.
     pub const INITIALIZED: &str = "Initialized";
-    /// The spec can be carried out. False: nothing is changed until it is mended, or one object is not, where the
-    /// API server alone can tell that it is wrong.
+    /// The spec is valid. While false, the operator changes nothing; if only the API server rejected an object, the
+    /// others are still reconciled.
     pub const VALID: &str = "Valid";
-    /// `spec.paused` is on.
+    /// `spec.paused` is true.
     pub const PAUSED: &str = "Paused";
-    /// Data is not where it should be yet: it moves, or some members own none though they could.
+    /// Partitions are moving, or some members own none yet.
     pub const REBALANCE_PENDING: &str = "RebalancePending";
-    /// All replicas were last compared with each other longer ago than the spec allows.
+    /// The last full repair is older than `spec.repair.overdueAfterSeconds`.
     pub const REPAIR_OVERDUE: &str = "RepairOverdue";
-    /// `KVBackupSchedule`: there was no complete backup for longer than the schedule leads one to expect.
+    /// `KVBackupSchedule`: no backup has succeeded within the expected time.
     pub const BACKUP_OVERDUE: &str = "BackupOverdue";
     /// Every type of a `KVCluster`, in the order in which the status lists them.
     pub const ALL: [&str; 9] = [
@@ -52,238 +52,240 @@ pub mod condition {
     pub const HIBERNATED: &str = "Hibernated";
 }
 
-/// What is, as the operator last saw it.
+/// State of the cluster as last observed by the operator.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct KVClusterStatus {
-    /// The generation of the spec that all of this was computed from.
+    /// The `metadata.generation` that this status reflects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// One word for people; programs read the conditions.
+    /// One-word summary of the cluster's state, for display. Programs should read `conditions`.
     #[schemars(length(max = 32))]
     #[serde(default)]
     pub phase: String,
-    /// Pods that exist.
+    /// Number of existing pods.
     #[serde(default)]
     pub nodes: i32,
-    /// Pods that are ready and members of the ring.
+    /// Number of pods that are ready and members of the ring.
     #[serde(default)]
     pub ready_nodes: i32,
-    /// Pods that run what the spec asks for.
+    /// Number of pods that match the current spec.
     #[serde(default)]
     pub updated_nodes: i32,
     /// Label selector of the pods, for the scale subresource.
     #[schemars(length(max = 256))]
     #[serde(default)]
     pub selector: String,
-    /// Version of the program that all ready nodes run; the lowest where they differ.
+    /// Kvasir version of the responding nodes; the lowest if they differ.
     #[schemars(length(max = 64))]
     #[serde(default)]
     pub version: String,
-    /// Identity of the cluster, from the moment it was formed.
+    /// Unique ID of the cluster, assigned when it is formed.
     #[serde(rename = "clusterID", default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 36))]
     pub cluster_id: Option<String>,
-    /// The cluster document, as most nodes have it.
+    /// Summary of the latest cluster document reported by the nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ring: Option<RingStatus>,
-    /// Size that the smallest volume asks for. The spec may be set back as far as this where volumes
-    /// cannot grow.
+    /// Requested size of the smallest PVC. If volumes cannot expand, `spec.storage.size` can be reverted down to
+    /// this size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::quantity")]
     pub volume_size: Option<Quantity>,
-    /// One row for each node, by node id.
+    /// Status of each node, ordered by node ID.
     #[schemars(length(max = 1024))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["nodeID".into()]))]
     #[serde(default)]
     pub node_statuses: Vec<NodeStatus>,
-    /// The one change of the topology that is under way, written before anything is done.
+    /// The operation in progress. The operator records it here before acting, and runs one at a time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operation: Option<Operation>,
-    /// When all replicas were compared last.
+    /// Record of the last full repair.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repair: Option<RepairRecord>,
-    /// What became of `spec.restoreFrom`.
+    /// State of the restore requested by `spec.restoreFrom`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreStatus>,
-    /// The certificates of the nodes, where the operator keeps them.
+    /// State of the node certificates, if the operator manages them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsState>,
-    /// What holds, with reasons.
+    /// The conditions `Ready`, `Available`, `Progressing`, `Degraded`, `Initialized`, `Valid`, `Paused`,
+    /// `RebalancePending` and `RepairOverdue`.
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     #[schemars(length(max = 16))]
     #[serde(default)]
     pub conditions: Vec<Condition>,
 }
 
-/// The cluster document in short.
+/// Summary of the cluster document.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct RingStatus {
-    /// Number of the document.
+    /// Epoch (version number) of the cluster document.
     pub epoch: i64,
-    /// Its hash.
+    /// Hash of the cluster document.
     #[schemars(length(max = 64))]
     pub hash: String,
-    /// Members that it names.
+    /// Number of members in the cluster document.
     pub members: i32,
-    /// Partitions that the ring is cut into.
+    /// Number of partitions in the ring.
     pub partitions: i32,
-    /// Hash of the members, their machines and how much each owned after the last change that moved
-    /// data to its end: only another one can call for a rebalance.
+    /// Hash of the members, their machines and their shares after the last completed data movement. A rebalance is
+    /// considered only when the current hash differs.
     #[serde(default)]
     #[schemars(length(max = 16))]
     pub balanced: String,
 }
 
-/// When all replicas were compared with each other last.
+/// Record of the last full repair.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct RepairRecord {
-    /// Hash of the members and of how much each owned then: another one calls for a new repair.
+    /// Hash of the members and their shares at the last full repair. A different hash triggers a new repair.
     #[schemars(length(max = 16))]
     #[serde(default)]
     pub layout: String,
-    /// When the last one came to its end, every pair of replicas compared.
+    /// Completion time of the last repair that compared every pair of replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub completed_at: Option<Time>,
-    /// When one was given up since then; it is asked for again.
+    /// Time at which a later repair was abandoned. The operator retries it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempted_at: Option<Time>,
 }
 
-/// One node. Written when something in it changes; it holds nothing that changes by itself.
+/// Status of one node.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeStatus {
-    /// Its identity: written on its volume.
+    /// ID of the node, stored on its volume.
     #[serde(rename = "nodeID")]
     #[schemars(length(max = 36))]
     pub node_id: String,
-    /// Its pod; empty when no pod shows this identity.
+    /// Name of the node's pod. Empty if no pod is known for this node ID.
     #[schemars(length(max = 63))]
     pub pod: String,
-    /// UID of the pod.
+    /// UID of the node's pod.
     #[serde(rename = "podUID")]
     #[schemars(length(max = 64))]
     pub pod_uid: String,
-    /// UID of the claim of its volume.
+    /// UID of the node's PVC.
     #[serde(rename = "volumeUID")]
     #[schemars(length(max = 64))]
     pub volume_uid: String,
-    /// Its rack.
+    /// Rack of the node.
     #[schemars(length(max = 63))]
     pub rack: String,
-    /// The worker that the pod runs on.
+    /// Kubernetes node on which the pod runs.
     #[schemars(length(max = 253))]
     pub worker: String,
-    /// The machine that the cluster document names for it; empty when it is no member.
+    /// Machine recorded for the node in the cluster document. Empty if the node is not a member.
     #[schemars(length(max = 253))]
     pub machine: String,
-    /// What it is and how it is.
+    /// Up, Suspect or Down for a member, as seen by its peers. Outside for a running node that is not a member.
     pub state: NodeState,
-    /// Since when its peers do not hear it; kept after a long absence until all that it has was
-    /// compared with the others.
+    /// Time since which the node has been considered down. After a long outage, it stays set until the node is
+    /// repaired.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub away_since: Option<Time>,
-    /// Since when its worker is gone for good, and no other can use its volume.
+    /// Time since which the pod's Kubernetes node has not existed and no other has been able to mount its volume.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker_gone_since: Option<Time>,
-    /// Partition replicas that it owns.
+    /// Number of partition replicas that the node owns.
     pub partitions: i32,
-    /// Version of its program.
+    /// Kvasir version of the node.
     #[schemars(length(max = 64))]
     pub version: String,
 }
 
-/// What a node is and how it is.
+/// Membership and liveness of a node.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeState {
-    /// A member that its peers hear.
+    /// A member that its peers can reach.
     Up,
-    /// A member that its peers suspect.
+    /// A member that its peers suspect to be down.
     Suspect,
-    /// A member that its peers do not hear.
+    /// A member that its peers consider down.
     Down,
-    /// Runs, but is no member.
+    /// A running node that is not a member.
     Outside,
 }
 
-/// The journal: what is being done to the topology. Identities, not names, say to whom.
+/// The journal: the operation in progress. It identifies its targets by ID, not by name.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct Operation {
-    /// Its id: that of the operation posted to the nodes, where one is posted.
+    /// ID of the operation. An operation submitted to the nodes has the same ID there.
     #[schemars(length(min = 1, max = 64))]
     pub id: String,
-    /// What is done.
+    /// Type of the operation.
     #[serde(rename = "type")]
     pub kind: OperationType,
-    /// How far it is.
+    /// Current step of the operation.
     pub step: OperationStep,
-    /// The node that it is about; empty for Form.
+    /// ID of the target node. Empty for Form.
     #[serde(rename = "nodeID", default)]
     #[schemars(length(max = 36))]
     pub node_id: String,
-    /// Its pod.
+    /// Pod of the target node.
     #[serde(default)]
     #[schemars(length(max = 63))]
     pub pod: String,
-    /// UID of the pod when it began.
+    /// UID of the target pod when the operation started.
     #[serde(rename = "podUID", default)]
     #[schemars(length(max = 64))]
     pub pod_uid: String,
-    /// Claim of its volume.
+    /// PVC of the target node.
     #[serde(default)]
     #[schemars(length(max = 253))]
     pub volume: String,
-    /// UID of the claim when it began.
+    /// UID of the target PVC when the operation started.
     #[serde(rename = "volumeUID", default)]
     #[schemars(length(max = 64))]
     pub volume_uid: String,
-    /// Relocate: the machine it runs on now.
+    /// For Relocate, the machine on which the node now runs.
     #[serde(default)]
     #[schemars(length(max = 253))]
     pub machine: String,
-    /// Replace: the lost member whose copies are made anew on the node.
+    /// For Replace, the ID of the lost member whose replicas are rebuilt on the target node.
     #[serde(default)]
     #[schemars(length(max = 36))]
     pub replaces: String,
-    /// No data moves. Join: others join right after it, and the last one takes the data of all in one
-    /// go. Leave: the node has none.
+    /// True if the operation moves no data. For Join, more nodes follow and the last join moves the data for all of
+    /// them. For Leave, the node owns no data.
     #[serde(default)]
     pub without_data: bool,
-    /// Copies of partitions that it moves, once the nodes have planned it.
+    /// Number of partition replicas to move, once the nodes have planned the operation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub moves_total: Option<i32>,
-    /// Those of them that have their new owner.
+    /// Number of partition replicas that have reached their new owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub moves_done: Option<i32>,
-    /// Bytes of keys and values that went to new owners.
+    /// Bytes of keys and values transferred to new owners.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub moved_bytes: Option<i64>,
-    /// Repair: hash of the members and of how much each owned when it began.
+    /// For Repair, the hash of the members and their shares when the repair started.
     #[serde(default)]
     #[schemars(length(max = 16))]
     pub layout: String,
-    /// Repair: how much is compared, in hundredths.
+    /// For Repair, the percentage completed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 100))]
     pub progress_percent: Option<i32>,
-    /// Why the nodes refused it for good; empty when they did not. Other work goes on meanwhile.
+    /// Why the nodes refused the operation with a non-retryable error; otherwise empty. Other reconciliation
+    /// continues.
     #[serde(default)]
     #[schemars(length(max = 1024))]
     pub refusal: String,
-    /// Epoch of the document that it began on; 0 before there is one.
+    /// Epoch of the cluster document when the operation started; 0 before the cluster is formed.
     #[serde(default)]
     pub base_epoch: i64,
-    /// Epoch in which the document recorded it as done.
+    /// Epoch at which the cluster document recorded the operation as done.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub done_epoch: Option<i64>,
-    /// When it began.
+    /// Start time of the operation.
     pub started_at: Time,
 }
 
@@ -293,7 +295,7 @@ impl Operation {
         let (Some(total), Some(done)) = (self.moves_total, self.moves_done) else {
             return String::new();
         };
-        format!("{done} of {total} copies moved, {} bytes", self.moved_bytes.unwrap_or(0))
+        format!("{done} of {total} replicas moved, {} bytes", self.moved_bytes.unwrap_or(0))
     }
 }
 
@@ -325,41 +327,40 @@ impl Operation {
     }
 }
 
-/// What is done.
+/// Type of an operation.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OperationType {
-    /// The cluster is formed.
+    /// Form the cluster.
     Form,
-    /// A node becomes a member and is given its share.
+    /// Add a member and transfer its share of the data to it.
     Join,
-    /// A member gives all that it owns to the others and leaves, then its pod goes.
+    /// Transfer a member's data to the others, then remove the member and its pod.
     Leave,
-    /// The copies of a member that is lost are made anew on the node that has its pod now.
+    /// Rebuild a lost member's replicas on the new node in its pod.
     Replace,
-    /// Every member is given its share again.
+    /// Redistribute partitions so that every member has its share.
     Rebalance,
-    /// A member runs on another worker, and the document is told.
+    /// Record in the cluster document that a member moved to another Kubernetes node.
     Relocate,
-    /// A pod is replaced by one of the newest template.
+    /// Recreate a pod from the latest template.
     Restart,
-    /// All replicas, or all that one node has, are compared with the others, and what differs is
-    /// mended.
+    /// Run anti-entropy on all replicas, or on those of one node.
     Repair,
 }
 
-/// How far an operation is. Each step may be repeated.
+/// Step of an operation. Every step is idempotent.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OperationStep {
-    /// Written down; nothing may have been done yet.
+    /// Recorded, but possibly not started.
     Requested,
-    /// The nodes were asked; the document may or may not hold it.
+    /// Submitted to the nodes, but possibly not in the cluster document yet.
     Posted,
-    /// It is being taken back. What already depends on it goes on to its end.
+    /// Being cancelled. Work that already depends on the operation runs to completion.
     Cancelling,
-    /// The document records its end and the nodes agree: `doneEpoch` says since when.
+    /// Recorded as done in the cluster document at `doneEpoch`, and confirmed by the nodes.
     Verified,
-    /// Leave: the StatefulSet is being made smaller. Restart: the pod was told to go.
+    /// For Leave, the StatefulSet is being scaled down. For Restart, the pod is terminating.
     Shrinking,
-    /// Leave: the pod is gone, its volume is dealt with.
+    /// For Leave, the pod is gone and the retention policy is being applied to its PVC.
     Volume,
 }

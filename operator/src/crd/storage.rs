@@ -7,47 +7,50 @@ use serde::{Deserialize, Serialize};
 
 use super::schema;
 
-/// The volume of each node.
+/// Persistent volume of each node.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new(concat!(
         "has(self.storageClassName) == has(oldSelf.storageClassName) && ",
         "(!has(self.storageClassName) || self.storageClassName == oldSelf.storageClassName)"
     ))
-    .message("storageClassName cannot change: volumes do not move between classes; create another KVCluster"))]
+    .message("storageClassName cannot change: volumes cannot move between classes; create another \
+         KVCluster"))]
 pub struct Storage {
-    /// Size of each volume. It may grow, where the storage class lets volumes grow.
+    /// Size of each node's volume. It can be increased if the StorageClass allows volume expansion.
     #[schemars(schema_with = "schema::quantity")]
     #[x_kube(validation = Rule::new("quantity(string(self)).compareTo(quantity('64Mi')) >= 0")
-        .message("storage.size is at least 64Mi"))]
+        .message("storage.size must be at least 64Mi"))]
     pub size: Quantity,
-    /// Class of the volumes; when absent, the default of the Kubernetes cluster. It cannot change.
+    /// StorageClass of the volumes. If unset, the default StorageClass is used. Immutable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub storage_class_name: Option<String>,
-    /// What becomes of volumes that no node uses any more.
+    /// Retention policy for PVCs that are no longer in use.
     #[serde(default)]
     pub retention: Retention,
 }
 
-/// What becomes of volumes that no node uses any more.
+/// Retention policy for PVCs that are no longer in use.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct Retention {
-    /// After a node left the cluster: Delete only once the cluster document no longer names it.
+    /// Whether to retain or delete a node's PVC after a scale-down. It is deleted only once the node has been
+    /// removed from the cluster document.
     #[serde(default)]
     pub when_scaled: Keep,
-    /// After the KVCluster was deleted. A new KVCluster of the same name finds kept data again.
+    /// Whether to retain or delete the PVCs when the KVCluster is deleted. A new KVCluster of the same name reuses
+    /// retained data.
     #[serde(default)]
     pub when_deleted: Keep,
 }
 
-/// Keep a volume or not.
+/// Whether to retain a PVC.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Keep {
-    /// Keep it.
+    /// Retain the PVC.
     #[default]
     Retain,
-    /// Delete it with its data.
+    /// Delete the PVC and its data.
     Delete,
 }

@@ -99,8 +99,8 @@ fn counts_that_do_not_fit_are_refused() {
     refused(&cluster(json!({"nodes": 2})), "raise nodes");
     let factors = json!([{"datacenter": "a", "factor": 2}, {"datacenter": "b", "factor": 2}]);
     refused(&cluster(json!({"replication": {"factors": factors}})), "raise nodes");
-    refused(&cluster(json!({"replication": {"readQuorum": 4}})), "readQuorum is at most");
-    refused(&cluster(json!({"replication": {"writeQuorum": 4}})), "writeQuorum is at most");
+    refused(&cluster(json!({"replication": {"readQuorum": 4}})), "readQuorum must not exceed");
+    refused(&cluster(json!({"replication": {"writeQuorum": 4}})), "writeQuorum must not exceed");
     refused(&cluster(json!({"replication": {"readQuorum": 1}})), "allowWeakQuorum");
     refused(&cluster(json!({"replication": {"readQuorum": 1, "writeQuorum": 2}})), "allowWeak");
     for fine in [
@@ -159,7 +159,7 @@ fn levels_of_two_data_centers_overlap_within_each_of_them() {
         refused(&with(read.clone(), write.clone(), false), "allowWeakQuorum");
         assert!(with(read, write, true).validate_cel().is_ok());
     }
-    refused(&with(json!(7), each, true), "readQuorum is at most");
+    refused(&with(json!(7), each, true), "readQuorum must not exceed");
 }
 
 #[test]
@@ -184,7 +184,7 @@ fn names_are_short_and_plain() {
     assert!(long.validate_cel().is_ok());
     for name in ["1a", "a.b", "a-"] {
         long.metadata.name = Some(name.to_owned());
-        refused(&long, "begins with a letter");
+        refused(&long, "must start with a letter");
     }
 }
 
@@ -242,10 +242,14 @@ fn racks_come_and_go_and_stay_where_they_are() {
     change_taken(racks(first.clone()), racks(json!([rack("r3", "b")])));
     change_taken(json!({}), racks(both.clone()));
     change_taken(racks(both), json!({}));
-    change_refused(racks(first.clone()), racks(json!([rack("r1", "b")])), "remove it and add");
+    change_refused(
+        racks(first.clone()),
+        racks(json!([rack("r1", "b")])),
+        "zone and weight cannot change",
+    );
     let elsewhere = json!([rack("default", "a")]);
-    change_refused(json!({}), racks(elsewhere.clone()), "remove it and add");
-    change_refused(racks(elsewhere), json!({}), "remove it and add");
+    change_refused(json!({}), racks(elsewhere.clone()), "zone and weight cannot change");
+    change_refused(racks(elsewhere), json!({}), "zone and weight cannot change");
     change_taken(json!({}), racks(json!([rack("default", "")])));
     let with = |more: Value| {
         let mut rack = rack("r1", "a");
@@ -259,8 +263,8 @@ fn racks_come_and_go_and_stay_where_they_are() {
     change_taken(with(json!({})), with(json!({"resources": {"requests": {"cpu": "2"}}})));
     change_taken(with(json!({})), with(json!({"storage": {"size": "30Gi"}})));
     change_taken(storage("30Gi", "a"), storage("20Gi", "a"));
-    change_refused(with(json!({})), storage("30Gi", "a"), "storageClassName of a rack");
-    change_refused(storage("30Gi", "a"), storage("30Gi", "b"), "storageClassName of a rack");
+    change_refused(with(json!({})), storage("30Gi", "a"), "rack's storageClassName");
+    change_refused(storage("30Gi", "a"), storage("30Gi", "b"), "rack's storageClassName");
 }
 
 #[test]
@@ -276,12 +280,12 @@ fn a_restore_is_for_new_clusters_and_happens_once() {
     };
     let formed = json!({"clusterID": "c"});
     let refused = update(&with(json!({}), formed.clone()), from("one")).unwrap_err();
-    assert!(refused.contains("restoreFrom is for a new cluster"), "{refused}");
+    assert!(refused.contains("restoreFrom cannot be added"), "{refused}");
     assert_eq!(update(&with(json!({}), json!({})), from("one")), Ok(()));
     let phase = |phase: &str| json!({"clusterID": "c", "restore": {"phase": phase}});
     assert_eq!(update(&with(from("one"), phase("Failed")), from("two")), Ok(()));
     let refused = update(&with(from("one"), phase("Succeeded")), from("two")).unwrap_err();
-    assert!(refused.contains("was carried out"), "{refused}");
+    assert!(refused.contains("after a successful restore"), "{refused}");
     assert_eq!(update(&with(from("one"), phase("Succeeded")), from("one")), Ok(()));
     assert_eq!(update(&with(from("one"), phase("Succeeded")), json!({})), Ok(()));
 }
@@ -299,9 +303,9 @@ fn a_place_is_one_of_both_and_stays_within_its_volume() {
     let bucket = json!({"bucket": "backups"});
     let volume = |path: &str| json!({"volume": {"claim": "disk", "path": path}});
     for (place, word) in [
-        (json!({}), "either s3 or volume"),
-        (json!({"s3": bucket, "volume": {"claim": "disk"}}), "either s3 or volume"),
-        (volume("a/../../b"), "stays within"),
+        (json!({}), "exactly one of s3 and volume"),
+        (json!({"s3": bucket, "volume": {"claim": "disk"}}), "exactly one of s3 and volume"),
+        (volume("a/../../b"), "must stay within"),
     ] {
         let errors = kept(place).validate_cel().expect_err(word).to_string();
         assert!(errors.contains(word), "{errors}");

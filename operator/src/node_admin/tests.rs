@@ -87,7 +87,7 @@ fn a_refusal_carries_the_problem_of_the_node() {
     assert!(matches!(run(nodes.status("x")), Err(AskError::Unreadable { status: 502, .. })));
     let nodes = NodeAdmin::new(Canned::new(Err("refused".to_owned())), 9098);
     let error = run(nodes.status("10.0.0.7")).unwrap_err().to_string();
-    assert_eq!(error, "10.0.0.7:9098 did not answer: refused");
+    assert_eq!(error, "10.0.0.7:9098 did not respond: refused");
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn a_node_that_hangs_is_left_after_the_deadline() {
         }
     }
     let error = run(NodeAdmin::new(Arc::new(Hangs), 1).status("x")).unwrap_err();
-    assert!(error.to_string().contains("no answer within 3 s"), "{error}");
+    assert!(error.to_string().contains("no response within 3 s"), "{error}");
 }
 
 #[test]

@@ -127,7 +127,7 @@ fn waits(pod: &Pod) -> Option<String> {
     let reason = trouble(pod)?;
     let waiting = node_container(pod).and_then(|state| state.waiting.as_ref()?.message.clone());
     let message = waiting.or_else(|| super::unplaced(pod)?.message.clone()).unwrap_or_default();
-    Some(format!("pod {} waits: {reason}: {message}", pod.name_any()))
+    Some(format!("pod {} is waiting: {reason}: {message}", pod.name_any()))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! Members whose worker is gone for good: Kubernetes has no worker of that name any more, and their volume can be used
-//! on none that it has. It is looked for only where the spec asks for it and the pod of a member finds no worker.
+//! Detects members whose Kubernetes node is lost: the Node object no longer exists, and no other can mount the
+//! volume. The check runs only if the spec enables it and a member's pod is unschedulable.
 //!
-//! The scheduler's message is no evidence: it says the same of a worker that comes back in a minute.
+//! The scheduler's message is not evidence: it is the same during a short outage.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,7 @@
-//! Forming the cluster: once, with all the pods there are, and never where one was formed before.
+//! Bootstrap: forms the cluster exactly once, from all its pods.
 //!
-//! The nodes hold the line as well: an acceptor that took one first document answers any other with
-//! it, and epoch 1 needs all nodes that it names. So asking again after a crash is safe, whoever
-//! asks.
+//! The nodes enforce this too: an acceptor that has accepted an initial cluster document returns it in response to
+//! any other, and epoch 1 requires every node that it lists. So any operator can safely retry after a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,7 +33,7 @@ pub fn form(seen: &Snapshot, view: &View, racks: &[RackPlan]) -> Result<Step, Re
         .map(|row| row.id.to_string())
         .collect();
     if let Some(unheard) = ids.iter().find(|id| !heard.contains(*id)) {
-        return Err(Refusal::NotFormable(format!("{} to hear of node {unheard}", first.name)));
+        return Err(Refusal::NotFormable(format!("{} to discover node {unheard}", first.name)));
     }
     // Locked from its first epoch: clients that are retrying already never see it empty.
     let can_lock =
@@ -60,11 +59,11 @@ fn all_blank<'a>(
 ) -> Result<&'a PodSeen, Refusal> {
     let wanted = seen.cluster.spec.nodes;
     if total(racks) != wanted {
-        return Err(Refusal::NotFormable(format!("{wanted} pods; there are {}", total(racks))));
+        return Err(Refusal::NotFormable(format!("{wanted} pods; found {}", total(racks))));
     }
     if let Some(plan) = racks.iter().find(|plan| plan.nodes != plan.wanted) {
         let (rack, wanted) = (&plan.rack.name, plan.wanted);
-        let what = format!("{wanted} pods in rack {rack}; there are {}", plan.nodes);
+        let what = format!("{wanted} pods in rack {rack}; found {}", plan.nodes);
         return Err(Refusal::NotFormable(what));
     }
     let mut first = None;
@@ -79,7 +78,7 @@ fn all_blank<'a>(
             };
             let blank = view.id_in(pod).is_some_and(|id| view.blank.contains_key(&id));
             if !blank {
-                let why = pod.trouble.as_deref().unwrap_or("its node does not answer yet");
+                let why = pod.trouble.as_deref().unwrap_or("its node is not responding yet");
                 return Err(Refusal::NotFormable(format!("pod {}: {why}", pod.name)));
             }
             first = first.or(Some(pod));

@@ -36,7 +36,7 @@ pub fn turn(seen: &Snapshot) -> Turn {
     let Some(known) = &seen.certificates else { return Turn::default() };
     let waits = |waits_for: String| Turn { steps: Vec::new(), waits_for };
     if known.taken().is_some() {
-        return waits("a Secret that belongs to somebody else".to_owned());
+        return waits("the removal of a Secret that belongs to another owner".to_owned());
     }
     let own = is_own(&seen.cluster);
     let source = known.source.content.as_ref();
@@ -45,7 +45,7 @@ pub fn turn(seen: &Snapshot) -> Turn {
     }
     let Some(source) = source else {
         let secret = &known.source.name;
-        return waits(format!("cert-manager to put a certificate into Secret {secret}"));
+        return waits(format!("cert-manager to issue a certificate into Secret {secret}"));
     };
     let now = |change| Turn { steps: vec![write(seen, known, change)], waits_for: String::new() };
     let Some(nodes) = &known.nodes.content else { return now(first(seen)) };
@@ -77,7 +77,7 @@ fn shut_out(seen: &Snapshot, nodes: &ForNodes, change: &Change) -> Option<String
         pod.running && tls.is_none_or(|tls| tls.plain_peers > 0)
     };
     let pod = seen.pods.values().find(talks_plain)?;
-    Some(format!("the last plain connections of {}", pod.name))
+    Some(format!("{} to close its plaintext peer connections", pod.name))
 }
 
 /// The authority; where there is nothing yet, also what the nodes mount, so that pods can be made at once.
@@ -158,14 +158,16 @@ fn unsettled(seen: &Snapshot, nodes: &ForNodes) -> Option<String> {
     let mut running = seen.pods.values().filter(|pod| pod.running);
     running.find_map(|pod| {
         let name = &pod.name;
-        let Some(status) = pod.status() else { return Some(format!("{name} to answer")) };
+        let Some(status) = pod.status() else { return Some(format!("{name} to respond")) };
         match &status.tls {
-            None => Some(format!("{name} to be made anew with a certificate")),
+            None => Some(format!("{name} to be recreated with a certificate")),
             Some(tls) if is_in_force(tls, nodes) => None,
             Some(tls) if tls.reload_failed => {
-                Some(format!("{name} to take the new certificates: its log says why it does not"))
+                Some(format!("{name} to load the new certificates: the reload failed, see its log"))
             }
-            Some(_) => Some(format!("{name} to see the new files, which takes up to two minutes")),
+            Some(_) => {
+                Some(format!("{name} to receive the updated Secret, which takes up to two minutes"))
+            }
         }
     })
 }

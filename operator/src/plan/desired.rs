@@ -1,7 +1,7 @@
-//! The objects as they should be, and which of them are not.
+//! Desired state and drift detection.
 //!
-//! What is rendered is written where it is missing or was changed; what others added is left alone.
-//! What is not wanted any more goes, if it is ours and nothing uses it.
+//! Rendered objects are applied if missing or changed; fields added by others are left alone. An obsolete object is
+//! deleted if the operator owns it and nothing uses it.
 
 use serde_json::Value;
 

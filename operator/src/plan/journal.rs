@@ -283,7 +283,7 @@ fn change(
         refusals.push(if all_blank {
             Refusal::VolumesLost(recorded)
         } else {
-            Refusal::NoMajority("no node of the cluster answers".to_owned())
+            Refusal::NoMajority("no node of the cluster responds".to_owned())
         });
         return None;
     }

@@ -65,7 +65,7 @@ pub fn due(seen: &Snapshot, view: &View, racks: &[RackPlan]) -> Result<Operation
         });
     }
     let what = candidates.first().map_or_else(
-        || "any rack that has more nodes than its data center has copies".to_owned(),
+        || "any rack whose data center has more nodes than its replication factor".to_owned(),
         |(plan, _)| format!("pod {} of rack {}", plan.nodes - 1, plan.rack.name),
     );
     Err(Refusal::Unidentified(what))
@@ -79,7 +79,7 @@ fn coming(seen: &Snapshot, view: &View, racks: &[RackPlan]) -> String {
             let how = pod.trouble.as_deref().unwrap_or("its node has not joined yet");
             format!("pod {}: {how}", pod.name)
         }
-        None => "a pod is being made".to_owned(),
+        None => "a pod is being created".to_owned(),
     }
 }
 

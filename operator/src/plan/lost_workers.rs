@@ -1,8 +1,8 @@
-//! Members whose worker is gone for good, and with it the volume. After the time that the spec gives the volume is given
-//! up: the pod comes up elsewhere on an empty one, and from there it is a lost member like any other ([`super::replace`]).
+//! Automatic replacement of members whose Kubernetes node and volume are lost. After the delay in the spec, the PVC
+//! is deleted. The pod starts elsewhere on an empty volume, and [`super::replace`] rebuilds the member.
 //!
-//! A volume is given up only while all other members are up and every partition keeps a majority of its copies. Beyond
-//! that a person decides, who may know how to bring one back.
+//! A PVC is deleted only while all other members are up and every partition has a majority of its replicas.
+//! Otherwise the decision is left to an administrator, who may be able to recover a volume.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -56,10 +56,10 @@ fn held(seen: &Snapshot, view: &View) -> Option<String> {
     }
     let mut others = view.members().filter(|row| !is_gone(&row.id.to_string()));
     if let Some(other) = others.find(|row| !row.liveness.is_up()) {
-        return Some(format!("node {} is not up either", other.id));
+        return Some(format!("node {} is also down", other.id));
     }
     let short = view.newest().map_or(0, |status| status.partitions.no_quorum);
-    (short > 0).then(|| format!("{short} partitions have lost the majority of their copies"))
+    (short > 0).then(|| format!("{short} partitions have lost the majority of their replicas"))
 }
 
 /// Gives up the volume of a member whose time has come, one at a time. Its StatefulSet makes another one for the pod
@@ -93,9 +93,9 @@ pub fn tells_of(seen: &Snapshot, id: &str) -> bool {
 fn outlook(seen: &Snapshot, view: &View, it: &Stranded) -> String {
     match held(seen, view) {
         Some(why) => format!(
-            "delete the claim {} and the pod if you want that: it is not done for you, since {why}",
+            "delete PVC {} and the pod to proceed; automatic replacement is blocked because {why}",
             it.pod.volume
         ),
-        None => format!("that is done for you at {:.0}", due_at(seen, it.row)),
+        None => format!("the operator will delete it at {:.0}", due_at(seen, it.row)),
     }
 }

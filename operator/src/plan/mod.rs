@@ -1,4 +1,4 @@
-//! From what was seen to what to do next: pure, with a reason for everything that is not done.
+//! The planner: a pure function from observed state to the next steps, with a reason for each blocked change.
 //!
 //! One pass: put the answers of the nodes together ([`view`]), judge whether anything may be done at
 //! all, go on with the operation in the journal or begin the one that is due ([`journal`]), and
@@ -223,7 +223,7 @@ fn troubles(seen: &Snapshot, view: &View) -> Vec<Refusal> {
         }
     }
     if !down.is_empty() {
-        let message = format!("{} down: see its pod and the worker it ran on", down.join(", "));
+        let message = format!("{} down: check the pod and its Kubernetes node", down.join(", "));
         refusals.push(Refusal::MembersDown(message));
     }
     let operations = view.newest().map_or(&[][..], |status| &status.operations);
@@ -239,7 +239,8 @@ fn troubles(seen: &Snapshot, view: &View) -> Vec<Refusal> {
         let (count, machine) = (group.partitions.len(), &group.machine);
         let names = names.join(" and ");
         Refusal::SharedMachine(format!(
-            "{names} run on worker {machine} and hold copies of the same {count} partitions"
+            "{names} run on Kubernetes node {machine} and hold replicas of the same {count} \
+             partitions"
         ))
     }));
     refusals

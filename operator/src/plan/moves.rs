@@ -171,9 +171,10 @@ pub fn due(view: &View, operation: Operation) -> Result<Operation, Refusal> {
         return Ok(Operation { id, step, without_data, ..operation });
     }
     match busy(view, &operation.id) {
-        Some(other) if may_come_in(&operation).is_none() => {
-            Err(Refusal::ChangeWaits(format!("operation {} still moves data", other.request.id)))
-        }
+        Some(other) if may_come_in(&operation).is_none() => Err(Refusal::ChangeWaits(format!(
+            "operation {} is still moving data",
+            other.request.id
+        ))),
         _ => Ok(operation),
     }
 }

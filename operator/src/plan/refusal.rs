@@ -10,13 +10,13 @@ pub enum Refusal {
     #[error("{0}")]
     Unusable(String),
     /// The API server does not take an object that was made from the spec.
-    #[error("{0}; it stays as it is, and everything else goes on")]
+    #[error("{0}; this object is unchanged, and the others are still reconciled")]
     ObjectRefused(String),
     /// The cluster that the volumes hold has another name.
     #[error(
-        "the volumes hold the cluster `{found}`, the spec names `{wanted}`, and clusterName cannot \
-         change: delete this KVCluster and create it anew with clusterName `{found}`, or create one of \
-         another name, which has volumes of its own"
+        "the volumes belong to cluster `{found}`, but the spec names `{wanted}`, and clusterName \
+         cannot change: delete this KVCluster and recreate it with clusterName `{found}`, or use \
+         a different metadata.name to get new volumes"
     )]
     OtherName {
         /// In the document.
@@ -26,9 +26,9 @@ pub enum Refusal {
     },
     /// The document has other copies than the spec.
     #[error(
-        "the volumes hold a cluster that was formed with the copies {found}, the spec says {wanted}, and \
-         neither can change: delete this KVCluster and create it anew with replication.factors {found}, or \
-         create one of another name, which has volumes of its own"
+        "the volumes belong to a cluster with replication factors {found}, but the spec has \
+         {wanted}, and neither can change: delete this KVCluster and recreate it with \
+         replication.factors {found}, or use a different metadata.name to get new volumes"
     )]
     OtherReplication {
         /// In the document.
@@ -38,8 +38,8 @@ pub enum Refusal {
     },
     /// A rack has members in another place than the spec says.
     #[error(
-        "rack {rack} still has nodes in {found}, the spec puts it in {wanted}: nodes do not move with \
-         it; give the rack in the spec another name"
+        "rack {rack} still has nodes in {found}, but the spec puts it in {wanted}: nodes cannot \
+         move with their rack; rename the rack in the spec"
     )]
     RackElsewhere {
         rack: String,
@@ -50,14 +50,14 @@ pub enum Refusal {
     },
     /// Pods hold volumes of different clusters.
     #[error(
-        "the volumes hold different clusters ({0}): which one is meant cannot be told; remove the \
-         volumes that do not belong here"
+        "the volumes belong to different clusters ({0}), and the operator cannot choose between \
+         them: remove the volumes that do not belong here"
     )]
     SeveralClusters(String),
     /// A pod holds a volume of another cluster.
     #[error(
-        "the volume of pod {pod} belongs to the cluster {found}: it is never joined; delete the \
-         claim {claim} and the pod to start it on an empty volume"
+        "pod {pod} cannot join, because its volume belongs to cluster {found}: delete PVC \
+         {claim} and the pod to start it on an empty volume"
     )]
     ForeignVolume {
         pod: String,
@@ -67,8 +67,8 @@ pub enum Refusal {
     },
     /// The cluster was formed before, and no volume holds it any more.
     #[error(
-        "the cluster {0} was formed before, but every node that answers is blank: it is never \
-         formed a second time; bring its volumes back, or delete the KVCluster and create it anew"
+        "cluster {0} was already formed, but every responding node has an empty volume, and a \
+         cluster is never formed twice: restore its volumes, or delete and recreate the KVCluster"
     )]
     VolumesLost(String),
     /// An object of the same name belongs to someone else.
@@ -76,17 +76,19 @@ pub enum Refusal {
     NameTaken(String),
     /// The Secret that every pod mounts belongs to someone else.
     #[error(
-        "Secret {secret} exists and belongs to another owner, so no pod is made that would mount it: remove it, or \
-         have its `token` as the admin token of this cluster by the label kvasir.dev/cluster={cluster}"
+        "no pods are created, because Secret {secret} exists and belongs to another owner: \
+         remove it, or label it kvasir.dev/cluster={cluster} to use its `token` as this \
+         cluster's admin token"
     )]
     SecretTaken { secret: String, cluster: String },
     /// Forming waits for nodes.
-    #[error("forming waits for {0}")]
+    #[error("cannot form the cluster yet: waiting for {0}")]
     NotFormable(String),
     /// The copies need more machines than there are.
     #[error(
-        "data center {datacenter} has pods on {workers} workers, but {copies} copies need \
-         {copies}: add workers, or create the cluster with fewer copies"
+        "data center {datacenter} has pods on {workers} Kubernetes nodes, but replication factor \
+         {copies} requires {copies}: add Kubernetes nodes, or create the cluster with a lower \
+         factor"
     )]
     TooFewWorkers {
         /// Where.
@@ -97,9 +99,9 @@ pub enum Refusal {
     },
     /// Without the node that would leave there are too few machines for the copies.
     #[error(
-        "{pod} cannot leave: the nodes that stay in data center {datacenter} run on {machines} \
-         workers, and {copies} copies need {copies}; set nodes back, or add a worker and let one of \
-         them move there"
+        "{pod} cannot leave: the remaining pods in data center {datacenter} run on {machines} \
+         Kubernetes nodes, but replication factor {copies} requires {copies}; revert spec.nodes, \
+         or add a Kubernetes node and move one of the pods there"
     )]
     TooFewMachines {
         /// The pod that would go.
@@ -112,8 +114,8 @@ pub enum Refusal {
     },
     /// What the leaving node holds does not fit on the others.
     #[error(
-        "{pod} cannot leave: it holds {bytes} bytes, and the volumes of the others in its data \
-         center have {free} bytes free; enlarge storage.size or delete data, or set nodes back"
+        "{pod} cannot leave: it holds {bytes} bytes, but the other volumes in its data center \
+         have {free} bytes free; increase storage.size, delete data, or revert spec.nodes"
     )]
     TooLittleSpace {
         /// The pod that would go.
@@ -124,7 +126,7 @@ pub enum Refusal {
         free: u64,
     },
     /// Pods find no worker.
-    #[error("no worker for {pods}: {help}; the scheduler says: {said}")]
+    #[error("cannot schedule {pods}: {help}; the scheduler reports: {said}")]
     Unplaced {
         pods: String,
         /// What keeps them out, and which field or command helps.
@@ -133,7 +135,7 @@ pub enum Refusal {
         said: String,
     },
     /// A volume is smaller than its claim asks for.
-    #[error("volume {volume} has {has} of the {wanted} that it asks for: {why}")]
+    #[error("PVC {volume} has {has} of the requested {wanted}: {why}")]
     VolumeGrows {
         /// The claim.
         volume: String,
@@ -145,7 +147,7 @@ pub enum Refusal {
         why: String,
     },
     /// Nodes of one rack wait for those that come for them in another.
-    #[error("no node leaves rack {rack} before another one has come for it: {why}")]
+    #[error("no node can leave rack {rack} until its replacement has joined: {why}")]
     RackWaits {
         /// The rack that has too many nodes.
         rack: String,
@@ -153,24 +155,24 @@ pub enum Refusal {
         why: String,
     },
     /// A change of the topology waits for the nodes.
-    #[error("the change waits: {0}")]
+    #[error("the topology change is waiting: {0}")]
     ChangeWaits(String),
     /// It is not known which node stands behind the pod that would go.
-    #[error("which node runs in {0} is not known while it does not answer: it is not removed")]
+    #[error("cannot identify the node in {0}: it is not removed until it responds")]
     Unidentified(String),
     /// A majority of the members must answer before the topology changes.
-    #[error("the topology waits for the nodes: {0}")]
+    #[error("topology changes require a majority of the members: {0}")]
     NoMajority(String),
     /// The rollout waits for the ring.
-    #[error("the rollout waits: {0}")]
+    #[error("the rollout is waiting: {0}")]
     RingNotHealthy(String),
     /// A member is not up.
     #[error("{0}")]
     MembersDown(String),
     /// The worker of a member is no more, and its volume with it.
     #[error(
-        "worker {worker} is no more, and no other can use the volume of {pod}; the copies on it are made anew from the \
-         others once it is given up: {then}"
+        "Kubernetes node {worker} no longer exists, and no other can mount the volume of {pod}; \
+         its replicas are rebuilt from the other nodes once the PVC is deleted: {then}"
     )]
     WorkerGone {
         /// The pod of the member.
@@ -182,9 +184,9 @@ pub enum Refusal {
     },
     /// A pod came up on an empty volume, and the member that it held is gone.
     #[error(
-        "pod {pod} came up on an empty volume (claim {claim}): the copies that node {node} held \
-         there are lost, and those on other nodes serve; a new node takes its place, and its copies \
-         are made anew from theirs"
+        "pod {pod} started on an empty volume (PVC {claim}): the replicas of node {node} are \
+         lost, and the other replicas serve requests; a new node replaces it and rebuilds its \
+         data from them"
     )]
     LostVolume {
         pod: String,
@@ -193,7 +195,7 @@ pub enum Refusal {
         claim: String,
     },
     /// The nodes refused an operation for good.
-    #[error("the nodes refuse the operation {id}: {why}")]
+    #[error("the nodes refused operation {id}: {why}")]
     OperationRefused {
         id: String,
         /// What they say.
@@ -218,8 +220,8 @@ pub enum Refusal {
     },
     /// Copies of the same partitions share a machine.
     #[error(
-        "{0}: the loss of it would take several copies at once; they are moved apart as soon as \
-         there are workers enough, so add or free one"
+        "{0}: its failure would lose several replicas at once; add or free a Kubernetes node, \
+         and the operator will move them apart"
     )]
     SharedMachine(String),
 }

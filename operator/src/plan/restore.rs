@@ -38,7 +38,7 @@ pub fn record(seen: &Snapshot, view: &View) -> Option<RestoreStatus> {
     if let Some(job) = &seen.restore {
         let name = &job.name;
         return pending(match is_ours(seen, job) {
-            true => format!("Job {name} ends, which was for another restoreFrom"),
+            true => format!("stopping Job {name}, which was created for a different restoreFrom"),
             false => format!("Job {name} belongs to another owner: remove it"),
         });
     }
@@ -49,9 +49,9 @@ pub fn record(seen: &Snapshot, view: &View) -> Option<RestoreStatus> {
     let (serving, wanted) = (serving.count(), seen.cluster.spec.nodes);
     let is_formed = initialized(seen) || view.cluster_id.is_some();
     if !is_formed || i64::try_from(serving).unwrap_or(0) < i64::from(wanted) {
-        return pending(format!("it begins once all {wanted} nodes serve"));
+        return pending(format!("waiting until all {wanted} nodes are ready"));
     }
-    let message = "its Job is being made".to_owned();
+    let message = "creating the Job".to_owned();
     Some(RestoreStatus { phase: RunPhase::Running, message, ..RestoreStatus::default() })
 }
 
@@ -61,7 +61,7 @@ fn lock<'a>(view: &View<'a>) -> Option<&'a RestoreLock> {
 }
 
 fn abandoning() -> RestoreStatus {
-    let message = "it is being abandoned, because spec.restoreFrom was removed".to_owned();
+    let message = "cancelling, because spec.restoreFrom was removed".to_owned();
     RestoreStatus { phase: RunPhase::Running, message, ..RestoreStatus::default() }
 }
 
@@ -81,7 +81,7 @@ fn of_job(job: &JobSeen) -> RestoreStatus {
     let complaint = job.complaint();
     let (phase, ended, message) = match &job.state {
         JobState::Active if complaint.is_empty() => (RunPhase::Running, None, String::new()),
-        JobState::Active => (RunPhase::Running, None, format!("it is tried again: {complaint}")),
+        JobState::Active => (RunPhase::Running, None, format!("retrying: {complaint}")),
         JobState::Succeeded(at) => (RunPhase::Succeeded, Some(*at), report.remarks()),
         JobState::Failed { at, .. } => (RunPhase::Failed, Some(*at), complaint),
     };

@@ -102,20 +102,23 @@ fn makes_room(seen: &Snapshot, pod: &PodSeen) -> bool {
 fn quiet(seen: &Snapshot, view: &View, pod: &PodSeen) -> Result<(), String> {
     if view.cluster_id.is_none() {
         let blank = view.id_in(pod).is_some_and(|id| view.blank.contains_key(&id));
-        return blank.then_some(()).ok_or_else(|| format!("the node of {} is silent", pod.name));
+        return blank
+            .then_some(())
+            .ok_or_else(|| format!("the node in {} is not responding", pod.name));
     }
     view.healthy()?;
     if view.newest().is_some_and(|status| status.partitions.moving > 0) {
-        return Err("data moves between the nodes".to_owned());
+        return Err("data is moving between nodes".to_owned());
     }
     if let Some(other) = seen.pods.values().find(|other| other.deleting) {
-        return Err(format!("pod {} is going", other.name));
+        return Err(format!("pod {} is terminating", other.name));
     }
     let wanted = usize::try_from(seen.cluster.spec.nodes).unwrap_or(0);
     let placed = seen.pods.values().filter(|pod| !pod.worker.is_empty()).count();
     if placed < wanted && !makes_room(seen, pod) {
         return Err(format!(
-            "{placed} of {wanted} pods have a worker, and another would take that of {}",
+            "only {placed} of {wanted} pods are scheduled, and a pending pod would take the \
+             Kubernetes node of {}",
             pod.name
         ));
     }
@@ -127,10 +130,14 @@ fn quiet(seen: &Snapshot, view: &View, pod: &PodSeen) -> Result<(), String> {
         other.uid != pod.uid && !long && (view.has_member(other) || other.ready_for.is_some())
     });
     if let Some(other) = unready {
-        return Err(format!("pod {} is not ready for {} s yet", other.name, enough.as_secs()));
+        return Err(format!(
+            "pod {} has not been ready for {} s yet",
+            other.name,
+            enough.as_secs()
+        ));
     }
     match view.members().find(|row| view.pod_of(row.id).is_none()) {
-        Some(row) => Err(format!("no pod shows node {}", row.id)),
+        Some(row) => Err(format!("no pod responds as node {}", row.id)),
         None => Ok(()),
     }
 }

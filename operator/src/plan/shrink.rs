@@ -106,7 +106,7 @@ pub fn due_unformed(
     }
     let candidates = last_pods(seen, racks);
     let Some((_, Some(pod))) = candidates.first() else {
-        return Err(Refusal::Unidentified("the pod that would go".to_owned()));
+        return Err(Refusal::Unidentified("the pod to be removed".to_owned()));
     };
     Ok(Some(Operation {
         id: format!("shrink-{}", pod.ordinal),

@@ -223,29 +223,29 @@ impl Verdicts {
     fn of(seen: &Snapshot, found: &Findings, status: &KVClusterStatus) -> Self {
         let valid = match refusal(found, condition::VALID) {
             Some(refusal) => no(refusal.reason(), refusal.to_string()),
-            None => yes("Accepted", "the spec can be carried out"),
+            None => yes("Accepted", "the spec is valid"),
         };
         let degraded = match refusal(found, condition::DEGRADED) {
             Some(refusal) => yes(refusal.reason(), refusal.to_string()),
-            None => no("AsExpected", "nothing is wrong"),
+            None => no("AsExpected", "no problems detected"),
         };
         let mut verdicts = Self {
             valid,
             degraded,
             available: match hibernate::wanted_now(seen) {
-                true => no(condition::HIBERNATED, "spec.hibernated is on: the nodes are stopped"),
+                true => no(condition::HIBERNATED, "spec.hibernated is true: the nodes are stopped"),
                 false => available(found.view),
             },
             progressing: progressing(seen, found, status),
             initialized: if initialized(seen) || found.view.cluster_id.is_some() {
-                yes("Formed", "the cluster was formed; it is never formed again")
+                yes("Formed", "the cluster has been formed")
             } else {
                 no("NotFormed", "the cluster is not formed yet")
             },
             paused: if seen.cluster.spec.paused {
-                yes("Asked", "spec.paused is on: nothing is changed")
+                yes("Asked", "spec.paused is true: the operator makes no changes")
             } else {
-                no("NotAsked", "spec.paused is off")
+                no("NotAsked", "spec.paused is false")
             },
             pending: pending(seen, found.view),
             overdue: overdue(seen, status),
@@ -281,10 +281,10 @@ impl Verdicts {
         if counts.iter().any(|count| *count != wanted) {
             let [pods, ready, updated] = counts;
             let message =
-                format!("{wanted} nodes wanted: {pods} pods, {ready} ready, {updated} up to date");
+                format!("{wanted} nodes desired: {pods} pods, {ready} ready, {updated} up to date");
             return no("NodesMissing", message);
         }
-        yes("AllNodesServe", format!("all {wanted} nodes serve"))
+        yes("AllNodesServe", format!("all {wanted} nodes are ready"))
     }
 
     fn phase(&self, seen: &Snapshot, found: &Findings, status: &KVClusterStatus) -> &'static str {
@@ -350,7 +350,7 @@ fn refusal<'a>(found: &'a Findings, kind: &str) -> Option<&'a Refusal> {
 
 fn available(view: &View) -> Verdict3 {
     let Some(newest) = view.newest() else {
-        return no("NoAnswer", "no node of the cluster answers");
+        return no("NoAnswer", "no node of the cluster responds");
     };
     let sentence = newest.safety.sentence.clone();
     match newest.safety.verdict {
@@ -370,7 +370,7 @@ fn progressing(seen: &Snapshot, found: &Findings, status: &KVClusterStatus) -> V
     if hibernate::wanted_now(seen) {
         return match status.nodes {
             0 => no(condition::HIBERNATED, "every node is stopped"),
-            nodes => yes("Stopping", format!("{nodes} nodes stop")),
+            nodes => yes("Stopping", format!("{nodes} nodes are stopping")),
         };
     }
     // Often a pod without a worker is what the rest waits for, or what it is done for.
@@ -406,16 +406,19 @@ fn progressing(seen: &Snapshot, found: &Findings, status: &KVClusterStatus) -> V
         return failed(failure);
     }
     if found.changing {
-        return yes("Applying", "objects are brought to what the spec says");
+        return yes("Applying", "updating objects to match the spec");
     }
     if let Some(refusal) = stuck {
         return no(refusal.reason(), refusal.to_string());
     }
     let wanted = seen.cluster.spec.nodes;
     if status.nodes == wanted && status.ready_nodes < wanted {
-        return yes("WaitingForNodes", format!("{} of {wanted} serve", status.ready_nodes));
+        return yes(
+            "WaitingForNodes",
+            format!("{} of {wanted} nodes are ready", status.ready_nodes),
+        );
     }
-    no("AsWanted", "nothing is under way")
+    no("AsWanted", "no change is in progress")
 }
 
 /// Why the cluster is not ready though it serves: it has not all of the data that it is to begin with.
@@ -423,7 +426,7 @@ fn restoring(status: &KVClusterStatus) -> Option<Verdict3> {
     let restore = status.restore.as_ref()?;
     let message = match restore.message.as_str() {
         "" => "the backup is being restored".to_owned(),
-        message => format!("the restore of the backup: {message}"),
+        message => format!("restore from backup: {message}"),
     };
     match restore.phase {
         RunPhase::Succeeded => None,
@@ -437,24 +440,22 @@ fn doing(operation: &Operation) -> (&'static str, String) {
     let pod = &operation.pod;
     if operation.step == OperationStep::Cancelling {
         let kind = format!("{:?}", operation.kind).to_lowercase();
-        return ("Cancelling", format!("the {kind} is taken back as far as it can be"));
+        return ("Cancelling", format!("cancelling the {kind} as far as possible"));
     }
     match operation.kind {
         OperationType::Form => ("Forming", "the cluster is being formed".to_owned()),
-        OperationType::Join => ("Joining", format!("{pod} joins")),
-        OperationType::Leave => ("Leaving", format!("{pod} leaves")),
+        OperationType::Join => ("Joining", format!("{pod} is joining")),
+        OperationType::Leave => ("Leaving", format!("{pod} is leaving")),
         OperationType::Replace => {
             let lost = &operation.replaces;
-            ("Replacing", format!("the copies of node {lost} are made anew on {pod}"))
+            ("Replacing", format!("rebuilding the replicas of node {lost} on {pod}"))
         }
         OperationType::Rebalance => {
-            ("Rebalancing", "every member is given its share again".to_owned())
+            ("Rebalancing", "rebalancing partitions across the members".to_owned())
         }
-        OperationType::Relocate => {
-            ("Relocating", format!("{pod} runs on {} now", operation.machine))
-        }
-        OperationType::Restart => ("Restarting", format!("{pod} is replaced")),
-        OperationType::Repair => ("Repairing", "all replicas are compared".to_owned()),
+        OperationType::Relocate => ("Relocating", format!("{pod} moved to {}", operation.machine)),
+        OperationType::Restart => ("Restarting", format!("{pod} is restarting")),
+        OperationType::Repair => ("Repairing", "repairing all replicas".to_owned()),
     }
 }
 
@@ -462,13 +463,13 @@ fn doing(operation: &Operation) -> (&'static str, String) {
 fn pending(seen: &Snapshot, view: &View) -> Verdict3 {
     let moving = view.newest().map_or(0, |status| status.partitions.moving);
     if moving > 0 {
-        return yes("Moving", format!("{moving} partitions move"));
+        return yes("Moving", format!("{moving} partitions are moving"));
     }
     let wanted = usize::try_from(seen.cluster.spec.nodes).unwrap_or(0);
     let leaving = view.members().count().saturating_sub(wanted);
     match rebalance::idle(view).saturating_sub(leaving) {
-        0 => no("Balanced", "every member that stays owns data"),
-        idle => yes("MembersIdle", format!("{idle} members own nothing yet")),
+        0 => no("Balanced", "every remaining member owns data"),
+        idle => yes("MembersIdle", format!("{idle} members own no partitions yet")),
     }
 }
 
@@ -479,7 +480,7 @@ fn overdue(seen: &Snapshot, status: &KVClusterStatus) -> Verdict3 {
     if spec.interval_seconds == 0 {
         return no(
             "NotScheduled",
-            "repair.intervalSeconds is 0: replicas are compared after changes",
+            "repair.intervalSeconds is 0: full repairs run only after topology changes",
         );
     }
     let completed = status.repair.as_ref().and_then(|record| record.completed_at.as_ref());
@@ -489,15 +490,15 @@ fn overdue(seen: &Snapshot, status: &KVClusterStatus) -> Verdict3 {
         .find(|held| held.type_ == condition::INITIALIZED && held.status == "True")
         .map(|held| &held.last_transition_time);
     let Some(since) = completed.or(formed) else {
-        return no("NotFormed", "there is nothing to compare yet");
+        return no("NotFormed", "the cluster is not formed yet");
     };
     let what = match completed {
-        Some(at) => format!("all replicas were last compared at {}", at.0),
-        None => "all replicas were never compared".to_owned(),
+        Some(at) => format!("the last full repair completed at {}", at.0),
+        None => "no full repair has completed yet".to_owned(),
     };
     let late = SignedDuration::from_secs(spec.overdue_after_seconds);
     if seen.now.duration_since(since.0) <= late {
         return no("InTime", what);
     }
-    yes("Overdue", format!("{what}; it needs every member up and healthy: see Degraded"))
+    yes("Overdue", format!("{what}; a repair needs every member up and healthy: see Degraded"))
 }

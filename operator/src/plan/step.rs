@@ -160,7 +160,7 @@ impl Step {
         match self {
             Self::Apply(object) => format!("apply {}", name(object)),
             Self::CreateToken(object) => format!("create {}", name(object)),
-            Self::MakeAuthority { secret, .. } => format!("make an authority in {}", name(secret)),
+            Self::MakeAuthority { secret, .. } => format!("create a CA in {}", name(secret)),
             Self::WriteCertificates { secret, .. } => format!("write {}", name(secret)),
             Self::Delete { object, .. } => format!("delete {} {}", object.kind, object.name),
             Self::CreateJob(job) => format!("create {}", name(job)),
@@ -170,16 +170,18 @@ impl Step {
                 format!("post operation {} through pod {}", request.id, pod.name)
             }
             Self::Cancel { pod, id } => {
-                format!("take back operation {id} through pod {}", pod.name)
+                format!("cancel operation {id} through pod {}", pod.name)
             }
             Self::Evict(pod) => format!("evict pod {}", pod.name),
             Self::DeletePod(pod) => format!("delete pod {}", pod.name),
-            Self::Shrink { object, pod, .. } => format!("shrink {} by {}", name(object), pod.name),
+            Self::Shrink { object, pod, .. } => {
+                format!("scale down {} by removing {}", name(object), pod.name)
+            }
             Self::Stop { object, .. } => format!("stop all pods of {}", name(object)),
-            Self::GrowVolume { name, size, .. } => format!("grow volume {name} to {size}"),
-            Self::OwnVolume { name, owned: true, .. } => format!("own volume {name}"),
-            Self::OwnVolume { name, .. } => format!("disown volume {name}"),
-            Self::DeleteVolume { name, .. } => format!("delete volume {name}"),
+            Self::GrowVolume { name, size, .. } => format!("expand PVC {name} to {size}"),
+            Self::OwnVolume { name, owned: true, .. } => format!("set the owner of PVC {name}"),
+            Self::OwnVolume { name, .. } => format!("remove the owner of PVC {name}"),
+            Self::DeleteVolume { name, .. } => format!("delete PVC {name}"),
         }
     }
 

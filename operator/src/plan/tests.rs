@@ -537,7 +537,10 @@ fn a_volume_has_grown_when_it_is_larger_and_not_when_it_was_asked_to_be() {
     assert_eq!(holds(&growing, condition::PROGRESSING), ("True", "VolumeGrows"));
     assert_eq!(holds(&growing, condition::READY).0, "False");
     let told = &growing.status.conditions.iter().find(|it| it.reason == "VolumeGrows").unwrap();
-    assert!(told.message.contains("512Mi of the 1Gi") && told.message.contains("quota is used up"));
+    assert!(
+        told.message.contains("512Mi of the requested 1Gi")
+            && told.message.contains("quota is used up")
+    );
     let volume = snapshot.volumes.get_mut("data-demo-default-1").unwrap();
     volume.capacity = Some(Quantity("1024Mi".into()));
     assert_ne!(holds(&plan(&snapshot), condition::PROGRESSING).1, "VolumeGrows");
@@ -551,7 +554,7 @@ fn another_name_in_the_document_stops_everything() {
     assert_eq!(plan.steps, Vec::<Step>::new());
     assert_eq!(holds(&plan, condition::VALID), ("False", "ClusterNameDiffers"));
     let told = plan.status.conditions.iter().find(|held| held.type_ == condition::VALID).unwrap();
-    assert!(told.message.contains("create it anew with clusterName `demo`"), "{}", told.message);
+    assert!(told.message.contains("recreate it with clusterName `demo`"), "{}", told.message);
     assert_eq!(holds(&plan, condition::READY).0, "False");
 }
 

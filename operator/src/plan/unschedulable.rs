@@ -1,5 +1,5 @@
-//! Pods that find no worker: what keeps them out, and what helps. The scheduler's own message goes along,
-//! since it knows more causes than are told apart here.
+//! Diagnoses unschedulable pods and suggests a remedy. The scheduler's message is included, because it
+//! distinguishes more causes than this module.
 
 use std::time::Duration;
 
@@ -43,26 +43,33 @@ fn help(seen: &Snapshot, pod: &PodSeen) -> String {
     }
     if pod.unplaced.contains("ersistent") {
         let claim = &pod.volume;
-        return format!("it needs its volume first: see kubectl describe pvc {claim}");
+        return format!("its volume is not available: see kubectl describe pvc {claim}");
     }
-    "its requests, nodeSelector and tolerations fit none".to_owned()
+    "no Kubernetes node satisfies its requests, nodeSelector and tolerations".to_owned()
 }
 
 /// What helps where pods keep others off their workers.
 fn apart(seen: &Snapshot) -> String {
     if !seen.cluster.spec.topology.allow_multiple_nodes_per_worker {
-        return format!("each takes one node: add workers, lower spec.nodes, or set {SHARING}");
+        return format!(
+            "each pod needs its own Kubernetes node: add Kubernetes nodes, lower spec.nodes, or \
+             set {SHARING}"
+        );
     }
     let placed = seen.pods.values().filter(|pod| pod.alone && !pod.worker.is_empty());
     let alone: Vec<&str> = placed.map(|pod| pod.name.as_str()).collect();
     if alone.is_empty() {
-        return "other pods, or spec.podTemplate.spec.affinity, keep it off them".to_owned();
+        return "anti-affinity rules of other pods, or spec.podTemplate.spec.affinity, exclude it"
+            .to_owned();
     }
     let until = match seen.cluster.spec.update_strategy.kind {
-        UpdateType::RollingUpdate => "they are replaced, one after the other",
+        UpdateType::RollingUpdate => "the rollout replaces them",
         UpdateType::OnDelete => "you delete them, since spec.updateStrategy.type is OnDelete",
     };
-    format!("{} run since before {SHARING} was set and share none until {until}", alone.join(", "))
+    format!(
+        "{} started before {SHARING} was set and cannot share a Kubernetes node until {until}",
+        alone.join(", ")
+    )
 }
 
 /// The volume of a member holds its copies, so it waits for its worker. A volume that was never used is in
@@ -73,17 +80,20 @@ fn volume(seen: &Snapshot, pod: &PodSeen) -> String {
     let member = rows.find(|row| row.pod == pod.name && !row.machine.is_empty());
     let Some(member) = member else {
         return format!(
-            "its volume was made where it may not run: use a StorageClass with volumeBindingMode \
-             WaitForFirstConsumer, then delete the claim {} and the pod",
+            "its volume was provisioned where the pod cannot run: use a StorageClass with \
+             volumeBindingMode WaitForFirstConsumer, then delete PVC {} and the pod",
             pod.volume
         );
     };
     let worker = &member.machine;
     if seen.gone_workers.as_ref().is_ok_and(|gone| gone.contains_key(&pod.name)) {
-        return format!("its volume went with worker {worker}: see the condition Degraded");
+        return format!(
+            "its volume was lost with Kubernetes node {worker}: see the Degraded condition"
+        );
     }
     let mut back = format!(
-        "its volume holds copies and cannot follow it: bring worker {worker} back, or uncordon it"
+        "its volume holds replicas and cannot move: bring Kubernetes node {worker} back, or \
+         uncordon it"
     );
     if let Err(why) = &seen.gone_workers {
         let cannot = "spec.repair.replaceAfterSeconds has no effect until the operator's chart has rbac.workers=true";
@@ -95,8 +105,8 @@ fn volume(seen: &Snapshot, pod: &PodSeen) -> String {
     }
     // No two copies of a key are on one worker, so all its nodes may go at once; a budget cannot say that.
     format!(
-        "{back}; to drain it of the other nodes too: kubectl drain {worker} --disable-eviction \
-         --ignore-daemonsets --delete-emptydir-data --pod-selector={}={}",
+        "{back}; to drain the cluster's other pods from it too: kubectl drain {worker} \
+         --disable-eviction --ignore-daemonsets --delete-emptydir-data --pod-selector={}={}",
         names::CLUSTER,
         names::cluster(&seen.cluster)
     )

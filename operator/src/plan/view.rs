@@ -159,7 +159,7 @@ impl<'a> View<'a> {
         if all > 0 && agreeing * 2 > all {
             return Ok(());
         }
-        Err(format!("{agreeing} of {all} members answer with the newest document"))
+        Err(format!("{agreeing} of {all} members respond with the latest cluster document"))
     }
 
     /// Does everyone who should know the newest document know it?
@@ -172,7 +172,7 @@ impl<'a> View<'a> {
     /// otherwise.
     pub fn healthy(&self) -> Result<(), String> {
         if self.cluster().is_none() {
-            return Err("no node of the cluster answers".to_owned());
+            return Err("no node of the cluster responds".to_owned());
         }
         if let Some(row) = self.members().find(|row| row.liveness != Liveness::Alive) {
             return Err(format!("node {} is not up", row.id));
@@ -183,10 +183,10 @@ impl<'a> View<'a> {
             member && answer.status.partitions.verdict() != Verdict::Safe
         });
         if let Some(answer) = unsafe_ {
-            return Err(format!("{} says: {}", answer.pod.name, answer.status.safety.sentence));
+            return Err(format!("{} reports: {}", answer.pod.name, answer.status.safety.sentence));
         }
         if !self.settled() {
-            return Err("not every member has the newest document".to_owned());
+            return Err("not every member has the latest cluster document".to_owned());
         }
         Ok(())
     }

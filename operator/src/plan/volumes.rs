@@ -44,7 +44,7 @@ pub fn growing(seen: &Snapshot) -> Option<Refusal> {
         let has = volume.capacity.as_ref()?;
         let small = amount(&has.0)? < amount(&volume.requested.0)?;
         let why = match volume.resize.as_str() {
-            "" => "its StorageClass is at it",
+            "" => "expansion is in progress",
             why => why,
         };
         small.then(|| Refusal::VolumeGrows {

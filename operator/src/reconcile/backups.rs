@@ -1,5 +1,4 @@
-//! One pass over a `KVBackup` or a `KVBackupSchedule`, in the same order as over a cluster: observe, plan, status, one
-//! write.
+//! Reconciles a `KVBackup` or `KVBackupSchedule` in the same order as a cluster: observe, plan, status, one write.
 
 use std::fmt::Debug;
 use std::time::Duration;

@@ -14,8 +14,8 @@ use crate::crd::KVClusterSpec;
 pub enum Invalid {
     /// A data center has fewer nodes than copies.
     #[error(
-        "data center {datacenter} gets {nodes} of the nodes and needs {factor} for its copies: \
-         raise spec.nodes or give it more racks"
+        "data center {datacenter} gets {nodes} of the nodes, but its replication factor is \
+         {factor}: raise spec.nodes or give it more racks"
     )]
     TooFewNodes {
         datacenter: String,
@@ -38,7 +38,7 @@ pub enum Invalid {
     #[error("spec.config.{0} is set by the operator: remove it")]
     ReservedSetting(String),
     /// A part of the pod that the operator needs for itself.
-    #[error("spec.podTemplate.{0} is used by the operator and cannot be replaced: remove it")]
+    #[error("spec.podTemplate.{0} is reserved by the operator: remove it")]
     ReservedPart(String),
     /// A label or annotation that the operator sets on every object.
     #[error("spec.{0} is set by the operator: remove it")]
@@ -48,7 +48,7 @@ pub enum Invalid {
     BadName(String),
     /// Something in `podTemplate` that is not what a pod template has there.
     #[error(
-        "spec.podTemplate.{0} is not known: it takes metadata.labels, metadata.annotations and spec"
+        "spec.podTemplate.{0} is not supported: use metadata.labels, metadata.annotations or spec"
     )]
     UnknownPart(String),
 }

@@ -1,4 +1,4 @@
-//! From the spec to Kubernetes objects: pure, and the same bytes for the same input.
+//! Renders a spec into Kubernetes objects, purely and deterministically.
 //!
 //! Objects are JSON values, since what is sent by server-side apply is exactly what is meant:
 //! a typed struct would carry fields that nobody asked for. Everything that the operator makes

@@ -124,7 +124,7 @@ async fn two_backups_of_a_cluster_are_made_one_after_the_other() {
         bench.back_up(&life, name).await;
     }
     let status = bench.back_up(&life, "two").await;
-    assert!(status["message"].as_str().unwrap().contains("after Job one-backup"), "{status}");
+    assert!(status["message"].as_str().unwrap().contains("waiting for Job one-backup"), "{status}");
     bench.world.holds().jobs.clear();
     bench.world.settle();
     assert_eq!(bench.back_up(&life, "two").await["phase"], "Succeeded");

@@ -120,7 +120,7 @@ async fn a_silent_node_holds_a_new_authority_up_and_one_without_a_process_does_n
     bench.world.kill_worker(&worker);
     bench.delete("secrets", "demo-authority");
     bench.rest(&mut life).await;
-    assert!(told(&bench).2.contains("demo-default-2 to answer"), "{:?}", told(&bench));
+    assert!(told(&bench).2.contains("demo-default-2 to respond"), "{:?}", told(&bench));
     assert_eq!(authorities(&bench), 1, "the old one alone");
     bench.world.remove_worker(&worker);
     let other = (0..5).map(|number| format!("w{number}")).filter(|other| *other != worker);

@@ -158,7 +158,7 @@ async fn a_token_is_made_once_and_one_that_is_empty_is_named() {
     bench.change("secrets", "demo-admin", |secret| secret["data"] = json!({}));
     let done = take(&bench, &life, post(target(&bench, "demo-default-0"))).await;
     let Err(ApplyError::Refused { why, .. }) = done else { panic!("{done:?}") };
-    assert!(why.contains("demo-admin") && why.contains("delete it"), "{why}");
+    assert!(why.contains("demo-admin") && why.contains("delete the Secret"), "{why}");
 }
 
 #[tokio::test]
@@ -202,7 +202,9 @@ async fn monitoring_that_cannot_be_had_keeps_nothing_else_from_being_done() {
 async fn an_api_server_that_does_not_answer_ends_a_pass_in_time() {
     let bench = Bench::formed(|_| {}).await;
     bench.delete("services", NAME);
-    for (method, said) in [("GET", "did not answer"), ("PATCH", "failed to apply Service demo")] {
+    for (method, said) in
+        [("GET", "cannot read from the API server"), ("PATCH", "failed to apply Service demo")]
+    {
         let mut life = bench.life(None);
         let answers = life.operator.hands.client.clone();
         let silent = tower::service_fn(move |request: http::Request<Body>| {

@@ -478,7 +478,7 @@ async fn volumes_that_cannot_grow_hold_nothing_up_and_their_size_may_be_set_back
     assert_eq!((&status["readyNodes"], &status["updatedNodes"]), (&json!(4), &json!(4)));
     assert_eq!((&status["operation"], &status["volumeSize"]), (&json!(null), &json!("1Gi")));
     assert_eq!(bench.condition("Progressing"), held("True", "VolumeNotGrown"));
-    assert!(status["conditions"].to_string().contains("let its StorageClass expand volumes"));
+    assert!(status["conditions"].to_string().contains("enable allowVolumeExpansion"));
     bench.edit(|spec| spec["storage"]["size"] = json!("1Gi"));
     bench.rest(&mut life).await;
     assert_eq!(bench.condition("Ready"), held("True", "AllNodesServe"));

@@ -72,7 +72,7 @@ async fn no_member_loses_its_worker_to_a_pod_that_waits_for_one() {
     rest(&bench).await;
     assert_eq!(bench.status()["readyNodes"], 5);
     assert_eq!(bench.condition("Progressing"), held("True", "RingNotHealthy"));
-    assert!(bench.message("Progressing").contains("no worker for demo-default-5"));
+    assert!(bench.message("Progressing").contains("cannot schedule demo-default-5"));
     nodes(&bench, 5);
     rest(&bench).await;
     is_well(&bench, 5);

@@ -78,5 +78,5 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, cluster: ns/demo, pod: a, reason: other_cluster}
             exp_annotations:
-              summary: 'a serves no data: other_cluster'
-              description: '`/readyz?verbose` of the node says why and what to do.'
+              summary: 'a is not serving data: other_cluster'
+              description: 'See `/readyz?verbose` on the node for the cause and the remedy.'

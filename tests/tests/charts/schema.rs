@@ -56,7 +56,7 @@ fn values_schema() -> Value {
     let texts = json!({"type": "object", "additionalProperties": {"type": "string"}});
     json!({
         "$schema": "http://json-schema.org/draft-07/schema#",
-        "description": "Made from the KVCluster definition by `KVASIR_WRITE=1 cargo test -p kvasir-tests --test charts`.",
+        "description": "Generated from the KVCluster CRD by `KVASIR_WRITE=1 cargo test -p kvasir-tests --test charts`.",
         "type": "object",
         "additionalProperties": false,
         "required": ["spec"],

@@ -71,7 +71,7 @@ fn bad_changes_are_refused(kvc: &Kvc<'_>) {
         (
             "another zone",
             json!({"topology": {"racks": [{"name": "default", "zone": "z"}]}}),
-            "remove it and add one of another name",
+            "replace it with a rack of a different name",
         ),
     ] {
         let said = kvc.patch(&spec);

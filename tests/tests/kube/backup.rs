@@ -325,7 +325,7 @@ fn a_lost_cluster_comes_back_larger_with_every_key() {
         (json!("partial"), json!(["ordres"]));
     scenario.apply_value(&partial);
     let partial = completed(&scenario, "partial");
-    assert!(partial["message"].to_string().contains("`ordres` holds no keys"), "{partial}");
+    assert!(partial["message"].to_string().contains("`ordres` has no keys"), "{partial}");
     step("there is another backup, and a newer one of a misspelt bucket");
 
     scenario.kubectl(&["delete", "kvc", "demo", "--timeout=120s"]);

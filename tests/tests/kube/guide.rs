@@ -63,14 +63,14 @@ fn every_line_of_the_guide_does_what_it_says() {
     for section in page.split("\n## ").skip(1) {
         let title = section.lines().next().unwrap_or_default();
         // Nobody is answered while the nodes sleep: the load ends before.
-        if title == "Sleep" {
+        if title == "Hibernate" {
             load.take().map(|load: LoadPod<'_>| load.judge()).expect("a load");
         }
         for lines in blocks(section) {
             let (begun, before) = (Instant::now(), kvc.identities());
             let said = shell.run(lines);
             println!("{title}: {:.0?}\n{}", begun.elapsed(), said.out);
-            assert!(!said.out.contains("not to be had"), "a part of a report is missing");
+            assert!(!said.out.contains("not collected"), "a part of a report is missing");
             if title == "Encrypted connections" {
                 until("other nodes must prove who they are", WELL, || all_prove(&kvc));
             }
@@ -91,7 +91,7 @@ fn every_line_of_the_guide_does_what_it_says() {
         }
         titles.push(title);
     }
-    assert!(titles.len() > 9 && titles.contains(&"Sleep"), "{titles:?}");
+    assert!(titles.len() > 9 && titles.contains(&"Hibernate"), "{titles:?}");
     scenario.kubectl(&["delete", "kvc", "demo", "--timeout=120s"]);
     shell.run("helm uninstall kvasir-operator --wait --timeout 120s");
     scenario.remove();

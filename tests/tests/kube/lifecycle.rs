@@ -227,7 +227,8 @@ fn moves_were_told(kvc: &Kvc<'_>, journal: &Journal, kind: &str) {
         for word in ["Began", "Progress", "Ended"] {
             let events = kvc.events(&format!("{kind}{word}"));
             let said = events.iter().filter(|said| said.contains(id)).collect::<Vec<_>>();
-            let moved = word == "Began" || said.iter().any(|said| said.contains(" copies moved, "));
+            let moved =
+                word == "Began" || said.iter().any(|said| said.contains(" replicas moved, "));
             assert!(!said.is_empty() && moved, "{kind}{word} of {id}: {events:?}");
         }
     }

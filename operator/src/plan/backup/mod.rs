@@ -1,4 +1,4 @@
-//! `KVBackup` and `KVBackupSchedule`: from what was seen to a status and one object.
+//! The planner for `KVBackup` and `KVBackupSchedule`: computes a status and a Job or CronJob.
 //!
 //! The work is done by `kvasir backup` in Jobs, which Kubernetes starts and tries again. The operator makes the Jobs and
 //! says what became of them. Nothing is in memory: a Job is known by its name, and what it reported stands in the status.

@@ -37,14 +37,14 @@ pub fn plan(seen: &Seen) -> (KVBackupStatus, Option<Value>) {
         }
         (None, None) => (waits(format!("there is no KVCluster {name} in this namespace")), None),
         (None, Some(cluster)) => match (unavailable(cluster), &seen.other) {
-            (Some(why), _) => (waits(format!("cluster {name} does not serve yet: {why}")), None),
+            (Some(why), _) => (waits(format!("cluster {name} is not available yet: {why}")), None),
             (None, Some(other)) => (
-                waits(format!("it begins after Job {other}, which backs up the same cluster")),
+                waits(format!("waiting for Job {other}, which is backing up the same cluster")),
                 None,
             ),
             (None, None) => {
                 let phase = RunPhase::Running;
-                let status = KVBackupStatus { phase, ..waits("its Job is being made".to_owned()) };
+                let status = KVBackupStatus { phase, ..waits("creating the Job".to_owned()) };
                 (status, Some(jobs::backup(cluster, &seen.backup)))
             }
         },
@@ -61,7 +61,7 @@ fn unavailable(cluster: &KVCluster) -> Option<String> {
     match conditions.iter().find(|held| held.type_ == condition::AVAILABLE) {
         Some(held) if held.status == "True" => None,
         Some(held) => Some(held.message.clone()),
-        None => Some("it was created a moment ago".to_owned()),
+        None => Some("it has no status yet".to_owned()),
     }
 }
 
@@ -70,7 +70,7 @@ fn of_job(job: &JobSeen) -> KVBackupStatus {
     let complaint = job.complaint();
     let (phase, ended, message) = match &job.state {
         JobState::Active if complaint.is_empty() => (RunPhase::Running, None, String::new()),
-        JobState::Active => (RunPhase::Running, None, format!("it is tried again: {complaint}")),
+        JobState::Active => (RunPhase::Running, None, format!("retrying: {complaint}")),
         JobState::Succeeded(at) => (RunPhase::Succeeded, Some(*at), report.remarks()),
         JobState::Failed { at, .. } => (RunPhase::Failed, Some(*at), complaint),
     };

@@ -107,16 +107,16 @@ fn overdue(seen: &Seen, status: &KVBackupScheduleStatus) -> Verdict {
     };
     let spec = &seen.schedule.spec;
     if spec.suspend {
-        return say("False", "Suspended", "spec.suspend is on: no backup begins");
+        return say("False", "Suspended", "spec.suspend is true: no backups start");
     }
     if seen.cluster.as_ref().is_some_and(|cluster| cluster.spec.hibernated) {
-        return say("False", condition::HIBERNATED, "the cluster sleeps: no backup begins");
+        return say("False", condition::HIBERNATED, "the cluster is hibernated: no backups start");
     }
     let success = status.last_successful_time.as_ref().map(|at| at.0);
     let created = seen.schedule.metadata.creation_timestamp.as_ref().map(|at| at.0);
     let since = success.or(created).unwrap_or(seen.now);
     let mut what = match success {
-        Some(at) => format!("the last complete backup is of {at}"),
+        Some(at) => format!("the last backup completed at {at}"),
         None => "there is no complete backup yet".to_owned(),
     };
     let newest = seen.jobs.iter().rfind(|job| matches!(job.state, JobState::Succeeded(_)));

@@ -40,7 +40,7 @@ fn a_volume_is_given_up_when_its_worker_is_gone_for_as_long_as_the_spec_says() {
     let first = plan(&snapshot);
     assert_eq!(acts(&first), Vec::<&Step>::new());
     assert_eq!(holds(&first, condition::DEGRADED), ("True", "WorkerGone"));
-    assert!(told(&first).ends_with("done for you at 2026-01-01T00:10:00Z"), "{}", told(&first));
+    assert!(told(&first).ends_with("will delete it at 2026-01-01T00:10:00Z"), "{}", told(&first));
     assert_eq!(acts(&plan(&later(&snapshot, 599))), Vec::<&Step>::new());
     let due = plan(&later(&snapshot, 600));
     let [Step::DeleteVolume { name, uid }] = acts(&due)[..] else { panic!("{:?}", due.steps) };
@@ -52,7 +52,7 @@ fn nothing_is_given_up_beyond_a_majority_nor_on_hearsay() {
     let two = stranded(&[1, 2]);
     let plan_now = plan(&later(&two, 1_000));
     assert_eq!(acts(&plan_now), Vec::<&Step>::new());
-    assert!(told(&plan_now).contains("it is not done for you"), "{}", told(&plan_now));
+    assert!(told(&plan_now).contains("automatic replacement is blocked"), "{}", told(&plan_now));
     // Another one is down for another reason.
     let mut other = stranded(&[1, 2]);
     other.gone_workers.as_mut().unwrap().remove("demo-default-1");

@@ -41,7 +41,10 @@ fn a_pod_that_lets_none_beside_it_is_replaced_once_workers_are_shared() {
     let [Step::Evict(pod)] = acts(&rolling)[..] else { panic!("{:?}", rolling.steps) };
     assert_eq!(pod.name, "demo-default-2");
     let told = said(&rolling);
-    assert!(told.contains("demo-default-0, demo-default-1, demo-default-2 run since"), "{told}");
+    assert!(
+        told.contains("demo-default-0, demo-default-1, demo-default-2 started before"),
+        "{told}"
+    );
     // Pods that wait use up nothing of the disruption budget: the eviction would be refused.
     let budget = rolling.steps.iter().find_map(|step| match step {
         Step::Apply(object) if object["kind"] == "PodDisruptionBudget" => Some(object),
