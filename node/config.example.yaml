@@ -1,184 +1,243 @@
-# A Kvasir node with every setting at its default. Check a file of your own with `kvasir config check FILE`.
-# Any setting can also be given as --set section.key=value or as KVASIR_SECTION__KEY in the environment.
-# What all nodes must agree on (copies per data center, buckets) is not here: it stands in the cluster
-# document, which `kvasir init` makes.
+# Kvasir node configuration, with every setting at its default. Validate a file with `kvasir config
+# check FILE`. Override any setting with --set section.key=value or the environment variable
+# KVASIR_SECTION__KEY. Cluster-wide settings (replication factors, buckets) are stored in the
+# cluster document, which `kvasir init` creates.
 
+# Data directory, discovery, topology and shutdown.
 node:
-  # Where the node keeps its data and its identity. One process at a time.
+  # Directory for the node's data and identity. Only one process can use it at a time.
   data_dir: kvasir-data
-  # Peer addresses (host:port) to ask for the others; its own may be among them, and a name may stand for many.
+  # Peer addresses (host:port) used to discover the cluster. The list may include this node, and a
+  # name may resolve to several nodes.
   seeds: []
-  # Host that others reach this node by; null: the host that each port listens on.
+  # Host name or address at which others reach this node. If null, each port's listen host is used.
+  # Required when a port listens on all addresses.
   advertise: null
-  # The physical machine: two copies of a key never share one. Empty: the host name.
+  # Name of the physical machine. Two replicas of a key are never placed on the same machine. If
+  # empty, the host name is used.
   machine: ""
+  # Rack of this node, a failure domain for replica placement.
   rack: ""
+  # Availability zone of this node, a failure domain for replica placement.
   zone: ""
+  # Data center of this node. Each data center has its own replication factor.
   datacenter: dc1
-  # Share of the data relative to the other nodes.
+  # This node's share of the data, relative to the weights of the other nodes. At least 1.
   weight: 100
-  # How long a node that is told to stop goes on as before while /readyz says that it is not ready, so that
-  # load balancers send nothing more; comes before grace. On Kubernetes a few seconds.
+  # How long a stopping node keeps serving while /readyz reports not ready, so that load balancers
+  # can remove it. Precedes node.grace. Use a few seconds on Kubernetes.
   drain_delay: 0s
-  # How long a stop waits for requests in flight.
+  # How long shutdown waits for requests in flight.
   grace: 10s
 
+# The HTTP API for clients.
 http:
+  # Listen address (host:port) of the HTTP API.
   listen: 127.0.0.1:8098
-  # Largest value, at most 16MiB.
+  # Maximum size of a value, up to 16 MiB.
   value_max_bytes: 1MiB
-  # Deadline of a request that names none, and the largest it may name.
+  # Timeout of requests that do not specify one.
   timeout: 5s
+  # Maximum timeout that a request may specify, up to 10 minutes.
   timeout_max: 1m
-  # Per worker: connections (at the bound one that asks for nothing makes room, else the newcomer is refused),
-  # requests answered at once, bytes of request bodies held at once, and bytes of answers that clients have not read
-  # yet (more are refused with 503 and Retry-After).
+  # Maximum HTTP connections per worker. At the limit, the longest-idle connection is closed; if
+  # none has been idle for a second, the new one is rejected.
   connections_max: 4096
+  # Maximum concurrent requests per worker. Further requests get 503 overloaded.
   requests_max: 1024
+  # Maximum total size of buffered request bodies per worker. Further requests get 503.
   bodies_max_bytes: 256MiB
+  # Maximum total size of responses that clients have not yet read, per worker. Further reads get
+  # 503.
   answers_max_bytes: 256MiB
-  # How long a client may take for the head of a request, between two requests, for a body, and to read an answer
-  # (these two beside one second for each 64KiB).
+  # Time allowed for sending request headers, counted from their first byte. Also limits the wait
+  # for a connection's first request.
   head_timeout: 10s
+  # How long an idle connection stays open between requests.
   idle_timeout: 75s
+  # Time allowed for sending a request body, plus one second per 64 KiB.
   body_timeout: 10s
+  # How long a client may leave a response unread. The whole response may take one more second per
+  # 64 KiB.
   write_timeout: 30s
-  # Pages that browsers may use this port for, as https://shop.example; "*" for all.
+  # Origins from which browsers may use the HTTP API, such as https://shop.example, or "*" for all.
   origins: []
 
+# The Redis interface. It uses the value size, request timeout and memory limits of the `http`
+# section.
 redis:
-  # For Redis clients, as 127.0.0.1:6379; null: there is no such port. Without access.file only this machine may reach
-  # it. See docs/reference/redis.md.
+  # Listen address (host:port) for Redis clients, such as 127.0.0.1:6379. If null, the interface is
+  # disabled. Must be a loopback address unless access.file is set.
   listen: null
-  # Connections of each worker; more are refused. Values, deadlines and memory are bounded as under http.
+  # Maximum Redis connections per worker. Further connections are rejected.
   connections_max: 1024
 
+# Traffic between nodes.
 peer:
+  # Listen address (host:port) for other nodes.
   listen: 127.0.0.1:8099
-  # Per worker: connections of other nodes, and requests for their clients in work at once, with their bytes; beside
-  # them an eighth as many each for hand-back, repair and copies that move. More are refused.
+  # Maximum incoming peer connections per worker. Further connections are rejected.
   connections_max: 4096
+  # Maximum concurrent requests per worker that peers make on behalf of clients. Hinted handoff,
+  # repair and partition transfers each get an additional eighth of this. Further requests are
+  # rejected.
   requests_max: 4096
+  # Maximum total size per worker of the requests counted by peer.requests_max.
   requests_max_bytes: 128MiB
-  # Per worker: bytes of answers that other nodes have not read yet. What finds no room is refused.
+  # Maximum total size of responses that peers have not yet read, per worker. Requests whose
+  # response does not fit are rejected.
   replies_max_bytes: 128MiB
-  # Per worker and other node: requests that wait for it, sent or not, and their bytes. More fail at once, so that a
-  # slow node holds up nobody.
+  # Maximum queued or in-flight requests from one worker to one peer. Further requests fail
+  # immediately, so that a slow peer does not delay others.
   queue_max: 4096
+  # Maximum total size, per worker and peer, of the requests counted by peer.queue_max.
   queue_max_bytes: 32MiB
 
+# The admin API: health probes, metrics and cluster administration.
 admin:
+  # Listen address (host:port) of the admin API.
   listen: 127.0.0.1:9098
-  # File with the bearer token that mutating and replica-read routes need; null: these routes work on a
-  # loopback listener only.
+  # File containing the admin bearer token, for routes that change state or read replicas. Without
+  # this or access.file, those routes work only on a loopback listener.
   token_file: null
 
+# TLS certificates and the TLS level of each port. A `levels` file in `tls.dir` overrides the levels
+# set here and is reloaded when it changes.
 tls:
-  # Folder with tls.crt, tls.key and ca.crt (kvasir cert node makes one), read again when they change; null: all
-  # connections are plain.
+  # Directory containing tls.crt, tls.key and ca.crt, as created by kvasir cert node. The files are
+  # reloaded when they change. If null, all connections are plaintext.
   dir: null
-  # For each port: off (plain connections alone), prefer (both; to other nodes encrypted ones where they can) or require.
-  # A file `levels` in the folder wins over these lines and is read again.
+  # TLS level between nodes: off, prefer (TLS, falling back to plaintext) or require (mutual TLS).
   peers: prefer
+  # TLS level of the HTTP API: off, prefer (TLS or plaintext) or require.
   http: prefer
+  # TLS level of the admin API: off, prefer (TLS or plaintext) or require.
   admin: prefer
+  # TLS level of the Redis interface: off, prefer (TLS or plaintext) or require.
   redis: prefer
 
+# Authentication and authorization.
 access:
-  # File with users, their tokens and rights, read again when it changes; null: every client may read and write. See
-  # docs/operate/access.md.
+  # File of users, token hashes and permissions, reloaded when it changes. If null, every client can
+  # read and write.
   file: null
-  # Whether tokens are taken on plain connections that come from other machines, where others can read them.
+  # Whether to accept tokens over plaintext connections from other machines, where they can be
+  # intercepted.
   allow_plain: false
-  # Whether ports that only this machine reaches open their guarded routes without the token of admin.token_file. Set it
-  # to false behind a proxy on this machine: all its callers come from here.
+  # Whether loopback listeners serve protected routes without the admin token. Set to false behind a
+  # local proxy, whose clients would all appear to be local. Ignored with access.file.
   trust_loopback: true
 
+# Gossip membership and the phi accrual failure detector.
 gossip:
-  # How often the heartbeat counter rises and the list is sent, and to how many members.
+  # How often the node increments its heartbeat and gossips its member list.
   interval: 1s
+  # Number of members contacted in each gossip round.
   fanout: 2
-  # Suspicion (phi) at which a member is suspected, and held for down.
+  # Phi threshold at which a member is suspected.
   phi_suspect: 3.0
+  # Phi threshold at which a member is considered down.
   phi_down: 8.0
-  # Members through which a suspected one is asked before it is held for down (0: none), and members
-  # named in one list: a larger cluster is told of in parts.
+  # Number of members that probe a suspected member indirectly before it is considered down. At most
+  # 16; 0 disables indirect probes.
   probe_helpers: 3
+  # Maximum members in one gossip message, 64 to 32,768. Larger clusters are gossiped in parts.
   rows_max: 700
 
+# The LSM storage engine.
 storage:
-  # A memtable of this size, or this old, is flushed to a table.
+  # Size at which a memtable is flushed to an SSTable.
   memtable_bytes: 32MiB
+  # Age at which a memtable is flushed regardless of its size.
   flush_age: 5m
-  # Bound of the block cache.
+  # Maximum size of the block cache.
   cache_bytes: 64MiB
-  # Bound of the indexes and filters of tables in memory; what does not fit goes through the cache.
+  # Memory for SSTable indexes and Bloom filters, in addition to the block cache. Those that do not
+  # fit are read through the cache.
   resident_bytes: 32MiB
-  # How blocks of tables are written: none, or lz4 where it saves at least an eighth.
+  # Block compression for new SSTables: none, or lz4 for blocks that shrink by at least an eighth.
+  # Existing SSTables stay readable when this changes.
   compression: lz4
+  # Size at which a commit log segment is closed and a new one started.
   log_segment_bytes: 32MiB
-  # How often writes at durability `periodic` are synced.
+  # How often writes with periodic durability are synced to disk.
   periodic_sync: 1s
-  # Target size of a table below level 0.
+  # Target size of SSTables in level 1 and deeper.
   table_bytes: 32MiB
-  # How often everything is read again to find rot (0ms: never), and how many bytes that reads in a second.
+  # How often all stored data is read to detect corruption. 0 disables scrubbing.
   scrub_interval: 168h
+  # Bytes per second that scrubbing reads.
   scrub_rate: 16MiB
-  # Room that is kept on the volume for deletes and merges, at most a sixteenth of it; below it new values are stored by
-  # other nodes.
+  # Disk space reserved for deletes and compaction, limited to a sixteenth of the volume. When less
+  # is free, other nodes store new values instead.
   reserve: 64MiB
 
+# Hinted handoff: fallback replicas and hints stored for owners that are down.
 handoff:
-  # Bytes of stand-in copies kept for owners that are down; beyond that this node refuses to stand in.
+  # Maximum total size of the fallback replicas on this node. At the limit it stops acting as a
+  # fallback node.
   standins_max_bytes: 4GiB
-  # Bytes of hints (notes that an owner missed a write), and the age at which one is dropped.
+  # Maximum total size of hints, which record that an owner missed a write. Further hints are
+  # dropped and counted.
   hints_max_bytes: 64MiB
+  # Age at which a hint is dropped.
   hints_max_age: 3h
-  # How many bytes a second this node takes back from all others together.
+  # Maximum bytes per second that this node receives through hinted handoff, from all peers
+  # combined.
   rate: 32MiB
 
+# Partition transfers during ring operations.
 moves:
-  # How many bytes a second this node takes over when partitions move to it, and gives when they leave it, at
-  # most. Less while its clients wait longer than they did lately, but never less than an eighth of it.
+  # Maximum bytes per second that this node sends, and receives, in partition transfers. The rate
+  # drops when client latency rises, but not below an eighth of this value.
   rate: 32MiB
 
+# Anti-entropy repair with Merkle trees.
 repair:
-  # Whether this node keeps a hash tree of its data and compares it with other replicas.
+  # Whether this node maintains a Merkle tree and takes part in anti-entropy. When re-enabled, the
+  # tree is first rebuilt from the data.
   enabled: true
-  # How often it compares with each node that shares partitions with it: one small question where all is equal.
+  # How often this node compares Merkle trees with each node that shares partitions with it. If they
+  # match, this takes one small request.
   interval: 1m
-  # Depth of the tree, 16 to 26: at most 8 bytes * 2^tree_bits of memory (8 MiB), of which a node takes the share
-  # of the ring that it owns.
+  # Depth of the Merkle tree, 16 to 26. A full tree takes 8 * 2^tree_bits bytes of memory. A node
+  # uses the fraction for its share of the ring, and as much again for the snapshot that a flush
+  # stores.
   tree_bits: 20
-  # In how much time the whole tree is compared with the data; 0ms: only what is in doubt.
+  # Period over which the whole Merkle tree is verified against the data. With 0, only the parts
+  # that may be stale are verified.
   scrub_interval: 168h
-  # Whether this node has what it lost made anew by itself: copies on a volume that was put back, emptied or left
-  # behind, and those of which a damaged table held a part. Else somebody has to post a `rebuild`.
+  # Whether this node automatically rebuilds replicas lost to a corrupted SSTable or to a
+  # rolled-back, emptied or outdated volume. If false, run kvasir ring apply rebuild.
   rebuild: true
 
+# Reclaiming the disk space of tombstones.
 reclaim:
-  # Shortest time between two generations. Data that is on its way for two of them is refused, and a
-  # tombstone is erased three after all owners confirmed it. The same on all nodes.
+  # Minimum duration of a generation, 1s to 1h. Data in transit for two generations is rejected, and
+  # a tombstone is erased three generations after all owners confirm it. Must be the same on all
+  # nodes.
   generation: 1m
-  # A tombstone younger than this stays.
+  # Minimum age of a tombstone before it can be reclaimed.
   min_age: 1h
-  # Pause between two looks at all partitions that this node leads.
+  # Pause between tombstone scans of the partitions that this node leads.
   pause: 10m
-  # How many bytes a second are read in search of tombstones; 0: tombstones stay for ever.
+  # Bytes per second that the tombstone scan reads. With 0, tombstones are never reclaimed.
   rate: 8MiB
 
+# Worker threads that serve requests.
 workers:
-  # Threads that serve; 0: one for each core.
+  # Number of worker threads. 0 means one per core.
   count: 0
-  # A thread at which everything waited longer than this for its turn takes on no further requests of clients until
-  # it caught up: they are told 503 `overloaded`.
+  # Queueing delay at which a worker sheds load. If all its work waits longer than this for 100 ms,
+  # new client requests get 503 overloaded until it catches up.
   late_max: 300ms
-  # While there is little to do, busy HTTP connections are served by as few threads as have room for them, which takes
-  # less processor time.
+  # Whether to migrate active HTTP connections to as few workers as possible under light load, which
+  # saves CPU time.
   pack: true
 
+# Logging to standard error.
 log:
-  # auto (text on a terminal, JSON elsewhere), json or text.
+  # Log format: json, text, or auto for text on a terminal and JSON otherwise.
   format: auto
-  # Such as info, or info,kvasir::peer=debug.
+  # Log level filter, such as info or info,kvasir::peer=debug.
   filter: info

@@ -1,4 +1,4 @@
-//! Entry point of the `kvasir` binary: the first word of the command line decides what runs.
+//! Entry point of the `kvasir` binary: dispatches to the subcommands.
 
 use std::process::ExitCode;
 
@@ -35,14 +35,14 @@ struct Arguments {
 enum Word {
     /// Run a storage node
     Serve(cli::configuration::Serve),
-    /// Run a whole cluster on this machine, one process per node
+    /// Run a local development cluster, one process per node
     Dev(dev::Dev),
     #[command(flatten)]
     Client(Box<cli::Word>),
-    /// The configuration of a node: its schema, an example, a check
+    /// Validate a node configuration, or print an example or the schema
     #[command(subcommand)]
     Config(cli::configuration::ConfigWord),
-    /// Make the store of a stopped node open again that refuses to because of damage
+    /// Recover a stopped node's corrupted store
     Recover(cli::recover::Recover),
     /// Print the version
     Version,

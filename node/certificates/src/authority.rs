@@ -69,14 +69,14 @@ impl Authority {
         }
         let certificate = own.ok_or_else(|| {
             Refusal::new(
-                "the key of the CA belongs to another certificate",
-                "the ca.crt and ca.key that `kvasir cert ca` wrote together",
+                "the CA key does not match the CA certificate",
+                "use the ca.crt and ca.key that `kvasir cert ca` created together",
             )
         })?;
         if !certificate.is_ca {
             return Err(Refusal::new(
-                format!("the certificate of {} may not issue others", certificate.subject),
-                "the certificate of a CA; `kvasir cert ca` makes one",
+                format!("the certificate of {} is not a CA certificate", certificate.subject),
+                "use a CA certificate; `kvasir cert ca` creates one",
             ));
         }
         let pem = Issued { certificate: text_of(&certificate.der), key: pair.serialize_pem() };
@@ -104,10 +104,10 @@ impl Authority {
         if since_epoch(now)? >= end {
             return Err(Refusal::new(
                 format!(
-                    "{} is expired, so nobody would trust what it issues",
+                    "{} has expired and cannot issue trusted certificates",
                     self.certificate.subject
                 ),
-                "make a new CA with `kvasir cert ca`",
+                "create a new CA with `kvasir cert ca`",
             ));
         }
         let mut wanted = begun(&holder.title, now)?;
@@ -154,15 +154,17 @@ fn since_epoch(time: SystemTime) -> Result<Duration, Refusal> {
     // Certificates know no year after 9999.
     let last = Duration::from_secs(253_402_300_799) - DAYS * LONGEST as u32;
     let since = time.duration_since(UNIX_EPOCH).ok().filter(|since| *since < last);
-    since.ok_or_else(|| Refusal::new("the clock is far off", "set the clock of this machine"))
+    since.ok_or_else(|| {
+        Refusal::new("the system time is out of range", "correct this machine's clock")
+    })
 }
 
 fn lifetime(length: Duration) -> Result<Duration, Refusal> {
     let days = length.as_secs() / DAYS.as_secs();
     if !(1..=LONGEST).contains(&days) {
         return Err(Refusal::new(
-            format!("a certificate cannot live {days} days"),
-            format!("1 to {LONGEST} days"),
+            format!("a validity period of {days} days is out of range"),
+            format!("use 1 to {LONGEST} days"),
         ));
     }
     Ok(length)
@@ -184,7 +186,7 @@ fn uri(name: &str) -> Result<SanType, Refusal> {
 
 fn failed(error: rcgen::Error) -> Refusal {
     Refusal::new(
-        format!("the certificate cannot be made: {error}"),
-        "a CA made by `kvasir cert ca`, and a system whose random numbers work",
+        format!("the certificate cannot be created: {error}"),
+        "use a CA from `kvasir cert ca`, and check the system's random number generator",
     )
 }

@@ -45,7 +45,7 @@ impl Certificate {
         let broken = |_| {
             Refusal::new(
                 "the certificate cannot be read",
-                "copy the file again, or issue the certificate anew with `kvasir cert`",
+                "copy the file again, or reissue the certificate with `kvasir cert`",
             )
         };
         let (_, read) = X509Certificate::from_der(der).map_err(broken)?;
@@ -79,8 +79,8 @@ impl Certificate {
     pub fn all_from_pem(pem: &str) -> Result<Vec<Self>, Refusal> {
         let none = || {
             Refusal::new(
-                "the file holds no certificate",
-                "a PEM file, which has a line -----BEGIN CERTIFICATE-----",
+                "the file contains no certificate",
+                "use a PEM file with a -----BEGIN CERTIFICATE----- line",
             )
         };
         let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();

@@ -1,4 +1,4 @@
-//! Why something cannot be issued or read.
+//! Errors from issuing or parsing certificates.
 
 /// Why something cannot be issued or read, and what to do about it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -28,13 +28,13 @@ pub fn check_key(pem: &str) -> Result<(), Refusal> {
 
 /// The first private key of a PEM text.
 pub fn read(pem: &str) -> Result<KeyPair, Refusal> {
-    let remedy = "a PEM file with a P-256, P-384, Ed25519 or RSA key that no password protects";
+    let remedy = "use a PEM file with a P-256, P-384, Ed25519 or RSA key and no password";
     if pem.contains("BEGIN ENCRYPTED PRIVATE KEY") || pem.contains("Proc-Type: 4,ENCRYPTED") {
         let remedy = "decrypt it with `openssl pkey -in FILE -out NEW_FILE`";
         return Err(Refusal::new("the private key is encrypted with a password", remedy));
     }
     let key = PrivateKeyDer::from_pem_slice(pem.as_bytes())
-        .map_err(|_| Refusal::new("the file holds no private key", remedy))?;
+        .map_err(|_| Refusal::new("the file contains no private key", remedy))?;
     let tries = match &key {
         PrivateKeyDer::Sec1(old) => {
             [P256, P384].iter().map(|kind| wrap(kind, old.secret_sec1_der())).collect()
@@ -44,7 +44,12 @@ pub fn read(pem: &str) -> Result<KeyPair, Refusal> {
     };
     let read = |der: Vec<u8>| KeyPair::try_from(&PrivatePkcs8KeyDer::from(der)).ok();
     let pair = tries.into_iter().find_map(read);
-    pair.ok_or_else(|| Refusal::new("the private key is of a kind that is not supported, such as P-521 or RSA below 2048 bits", remedy))
+    pair.ok_or_else(|| {
+        Refusal::new(
+            "the private key type is not supported (for example P-521, or RSA below 2048 bits)",
+            remedy,
+        )
+    })
 }
 
 /// An old key in the cover of PKCS#8: a version, the kind, the key.

@@ -1,4 +1,4 @@
-//! Certificates of Kvasir: a CA of one's own, and what it issues to nodes and users.
+//! X.509 certificates: a private CA that issues node and client certificates.
 //!
 //! Nothing here reads a file or the clock: PEM texts and times come as arguments. Only the keys are drawn from the
 //! randomness of the operating system, which the cryptography insists on.

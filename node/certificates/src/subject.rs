@@ -1,4 +1,4 @@
-//! For whom a certificate is: the names that it bears.
+//! Certificate subjects and their subject alternative names.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -43,8 +43,8 @@ impl FromStr for Cluster {
         let (namespace, name) = text.split_once('/').unwrap_or(("default", text));
         if !is_plain(namespace) || !is_plain(name) {
             return Err(Refusal::new(
-                format!("`{}` names no cluster", text.escape_debug()),
-                "NAME or NAMESPACE/NAME, each of 1 to 63 letters, digits, `-`, `_` and `.`",
+                format!("`{}` is not a valid cluster name", text.escape_debug()),
+                "use NAME or NAMESPACE/NAME, each 1 to 63 letters, digits, `-`, `_` or `.`",
             ));
         }
         Ok(Self(format!("{namespace}/{name}")))
@@ -100,8 +100,8 @@ impl Holder {
     pub fn user(name: &str) -> Result<Self, Refusal> {
         if !is_plain(name) {
             return Err(Refusal::new(
-                format!("`{}` cannot be the name of a user", name.escape_debug()),
-                "1 to 63 letters, digits, `-`, `_` and `.`",
+                format!("`{}` is not a valid user name", name.escape_debug()),
+                "use 1 to 63 letters, digits, `-`, `_` or `.`",
             ));
         }
         Ok(Self { title: name.to_owned(), names: Vec::new(), uri: format!("{USER}{name}") })
@@ -132,7 +132,7 @@ fn host(text: &str) -> Result<String, Refusal> {
     if name.len() > 253 || numeric || !labels.split('.').all(fits) {
         return Err(Refusal::new(
             format!("`{}` is neither a DNS name nor an IP address", text.escape_debug()),
-            "a name without port and scheme, such as node1.example.org, *.example.org or 10.0.0.7",
+            "omit the scheme and port, as in node1.example.org, *.example.org or 10.0.0.7",
         ));
     }
     Ok(name.to_ascii_lowercase())

@@ -84,10 +84,10 @@ fn a_ca_is_found_by_its_key_among_those_that_are_trusted() {
     let found = Authority::from_pem(&bundle, &new.pem().key).unwrap();
     assert_eq!(found.certificate(), new.certificate());
     let foreign = Authority::from_pem(&old.pem().certificate, &new.pem().key).err().unwrap();
-    assert!(foreign.cause.contains("another certificate"), "{foreign}");
+    assert!(foreign.cause.contains("does not match"), "{foreign}");
     let user = old.issue(&Holder::user("shop").unwrap(), now(), DAYS).unwrap();
     let no_ca = Authority::from_pem(&user.certificate, &user.key).err().unwrap();
-    assert!(no_ca.cause.contains("may not issue"), "{no_ca}");
+    assert!(no_ca.cause.contains("is not a CA certificate"), "{no_ca}");
 }
 
 #[test]

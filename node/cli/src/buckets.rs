@@ -22,21 +22,21 @@ use super::output::{self, Format};
 /// Settings of buckets.
 #[derive(Debug, Clone, Subcommand)]
 pub enum BucketWord {
-    /// List the buckets that have settings of their own, and the defaults of all others
+    /// List declared buckets and the default settings
     List(List),
-    /// Show what holds for a bucket
+    /// Show a bucket's effective settings
     Show(Show),
-    /// Change settings of a bucket; the first change declares it
+    /// Change a bucket's settings, declaring it if necessary
     Set(Set),
 }
 
 /// Where bucket commands send their requests.
 #[derive(Debug, Clone, Args)]
 pub struct Asked {
-    /// Servers and form of the result
+    /// Connection and output options
     #[command(flatten)]
     pub target: Target,
-    /// Longest time for the request over all servers that are tried: 500ms, 5s, 1m
+    /// Request timeout across all servers tried, such as 500ms, 5s or 1m
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = super::duration)]
     pub timeout: Duration,
 }
@@ -47,9 +47,9 @@ pub struct Asked {
   kvasir bucket list
   kvasir bucket list -o json
 
-A bucket needs no declaration: one that is not listed is as the first row says.")]
+Buckets do not need to be declared. An unlisted bucket uses the defaults in the first row.")]
 pub struct List {
-    /// Servers, time, form
+    /// Connection and output options
     #[command(flatten)]
     pub asked: Asked,
 }
@@ -62,7 +62,7 @@ pub struct List {
 pub struct Show {
     /// Name of the bucket, 1 to 255 bytes
     pub bucket: String,
-    /// Servers, time, form
+    /// Connection and output options
     #[command(flatten)]
     pub asked: Asked,
 }
@@ -74,34 +74,33 @@ pub struct Show {
   kvasir bucket set accounts -w all --sloppy false
   kvasir bucket set sessions --ttl none
 
-What is not named stays as it is. The first change makes an entry from the defaults of the cluster; from
-then on the bucket's mode is fixed and the entry stays. Where the servers do not listen on loopback, the
-token of the admin port is needed (--token-file).")]
+Omitted settings are unchanged. The first change declares the bucket, starting from the cluster
+defaults. A declaration cannot be removed, and its mode cannot be changed. Servers on
+non-loopback addresses require a token (--token-file): the admin token, or that of a user with
+the admin permission on the bucket.")]
 pub struct Set {
     /// Name of the bucket, 1 to 255 bytes
     pub bucket: String,
-    /// Replicas that must answer a read: one, quorum, all, local_one, local_quorum, each_quorum or a
-    /// number
+    /// Read consistency level: one, quorum, all, local_one, local_quorum, each_quorum or a number
     #[arg(short, value_name = "LEVEL")]
     pub r: Option<Level>,
-    /// Copies that must acknowledge a write: as for -r
+    /// Write consistency level: one, quorum, all, local_one, local_quorum, each_quorum or a number
     #[arg(short, value_name = "LEVEL")]
     pub w: Option<Level>,
-    /// How safe a copy is before it counts: memory, periodic, group or each
+    /// Durability required before a replica acknowledges: memory, periodic, group or each
     #[arg(long, value_name = "MODE", value_parser = durability)]
     pub durability: Option<Durability>,
-    /// Whether stand-ins count while owners are down
+    /// Use a sloppy quorum: count fallback replicas while owners are down
     #[arg(long, value_name = "true|false")]
     pub sloppy: Option<bool>,
-    /// How long values live that are written without a ttl: 30s, 5m, 1h, in whole seconds; `none`
-    /// for ever
+    /// Default TTL in whole seconds, such as 30s, 5m or 1h; `none` for no expiry
     #[arg(long, value_name = "DURATION|none", value_parser = ttl)]
     pub ttl: Option<Ttl>,
-    /// How concurrent writes are resolved, fixed once the bucket is declared: siblings,
-    /// lastWriteWins, or redis for what Redis clients store
+    /// Conflict resolution: siblings, lastWriteWins, or redis for Redis data. Cannot be changed
+    /// once the bucket is declared
     #[arg(long, value_name = "MODE", value_parser = mode)]
     pub mode: Option<Mode>,
-    /// Servers, time, form
+    /// Connection and output options
     #[command(flatten)]
     pub asked: Asked,
 }
@@ -117,7 +116,7 @@ fn ttl(text: &str) -> Result<Ttl, String> {
     let life = super::duration(text)?;
     match life.subsec_nanos() {
         0 => Ok(Ttl(Some(life.as_secs()))),
-        _ => Err("a bucket's ttl has whole seconds".to_owned()),
+        _ => Err("a bucket's TTL must be a whole number of seconds".to_owned()),
     }
 }
 
@@ -151,7 +150,7 @@ async fn list(arguments: &List) -> Result<Exit, Failure> {
         return Ok(Exit::Ok);
     }
     let mut rows = vec![row("(all others)".to_owned(), &list.defaults, "defaults")];
-    rows.extend(list.buckets.iter().map(|(name, own)| row(name.to_string(), own, "its own")));
+    rows.extend(list.buckets.iter().map(|(name, own)| row(name.to_string(), own, "declared")));
     draw(rows)
 }
 
@@ -164,12 +163,15 @@ async fn set(arguments: &Set) -> Result<Exit, Failure> {
     let change = arguments.change();
     if change == SettingsChange::default() {
         return Err(Failure::usage(
-            "no setting is named",
-            "name one, like `--ttl 30m`; `kvasir help bucket set` lists them",
+            "no setting was given",
+            "pass at least one, such as `--ttl 30m`; `kvasir help bucket set` lists them",
         ));
     }
     let body = serde_json::to_vec(&change).map_err(|error| {
-        Failure::error(format!("the change has no JSON form: {error}"), "report this as a defect")
+        Failure::error(
+            format!("the request cannot be encoded as JSON: {error}"),
+            "report this as a bug",
+        )
     })?;
     let client = arguments.asked.client()?;
     let target = format!(
@@ -213,7 +215,7 @@ fn shown(asked: &Asked, reply: &Reply) -> Result<Exit, Failure> {
         output::say_json(&answer)?;
         return Ok(Exit::Ok);
     }
-    let from = if answer.declared { "its own" } else { "defaults" };
+    let from = if answer.declared { "declared" } else { "defaults" };
     draw(vec![row(answer.bucket.to_string(), &answer.settings, from)])
 }
 
@@ -223,8 +225,8 @@ fn read<T: DeserializeOwned>(reply: &Reply) -> Result<T, Failure> {
     }
     serde_json::from_slice(&reply.body).map_err(|error| {
         Failure::error(
-            format!("the answer of {} cannot be read: {error}", reply.server),
-            "check that it is a client port, and that `kvasir version` fits the nodes",
+            format!("invalid response from {}: {error}", reply.server),
+            "check that this is a client port and that `kvasir version` matches the nodes",
         )
     })
 }
@@ -278,7 +280,7 @@ mod tests {
     #[test]
     fn a_row_says_everything() {
         let life = |ttl| BucketSettings { ttl, ..BucketSettings::default() };
-        let shown = |ttl| row("b".to_owned(), &life(ttl), "its own")[5].clone();
+        let shown = |ttl| row("b".to_owned(), &life(ttl), "declared")[5].clone();
         assert_eq!(
             [None, Some(59), Some(120), Some(7_200)].map(shown),
             ["none", "59s", "2m", "2h"]

@@ -8,13 +8,13 @@ use super::failure::{Exit, Failure};
 use super::output;
 use kvasir_config::{self as config, Config, TlsConfig};
 
-/// Where a node's configuration comes from: later sources win.
+/// Configuration sources, in increasing precedence.
 #[derive(Debug, Clone, Default, Args)]
 pub struct Sources {
-    /// YAML file; without it, every setting has its default
+    /// YAML configuration file
     #[arg(long = "config", short = 'c', value_name = "FILE")]
     pub file: Option<PathBuf>,
-    /// One setting, over file and environment; may be repeated
+    /// Override a setting from the file or environment; may be repeated
     #[arg(long = "set", value_name = "SECTION.KEY=VALUE")]
     pub settings: Vec<String>,
 }
@@ -27,16 +27,17 @@ pub struct Sources {
   kvasir serve --set node.data_dir=/var/lib/kvasir --set node.advertise=node1 --set http.listen=0.0.0.0:8098
   KVASIR_STORAGE__CACHE_BYTES=1GiB kvasir serve -c node.yaml
 
-Sources, later ones win: defaults, the file, KVASIR_SECTION__KEY in the environment, --set. Several
-nodes form a cluster once, with `kvasir init`.
+Configuration sources, in increasing precedence: defaults, the file, KVASIR_SECTION__KEY
+environment variables, --set. Run `kvasir init` once to form a cluster of several nodes.
 
-SIGTERM or Ctrl-C stops gracefully. Exit codes: 0 stopped, 1 error, 2 usage, 65 corrupt data, 74 the
-disk failed.")]
+SIGTERM or Ctrl-C shuts the node down gracefully. Exit codes: 0 stopped, 1 error, 2 usage, 65
+corrupted data, 74 disk failure.")]
 pub struct Serve {
     /// File and settings
     #[command(flatten)]
     pub sources: Sources,
-    /// Form a cluster of this node alone at its first start. It keeps one replica of every key, even if nodes join later
+    /// Form a single-node cluster on first start. The replication factor stays 1 even if nodes join
+    /// later
     #[arg(long)]
     pub single_node: bool,
     /// Stop when standard input ends; the parent holds the other end
@@ -44,14 +45,14 @@ pub struct Serve {
     pub exit_with_stdin: bool,
 }
 
-/// Words of `kvasir config`.
+/// Subcommands of `kvasir config`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ConfigWord {
     /// Print the JSON schema of the configuration file
     Schema,
-    /// Print a file with every setting at its default, each explained
+    /// Print a commented configuration file with every setting at its default
     Example,
-    /// Read a configuration as `serve` would, and print it whole; exit code 2 when it is wrong
+    /// Validate a configuration and print the effective settings; exits with 2 if it is invalid
     #[command(after_help = "Examples:
   kvasir config check --config node.yaml
   kvasir config check --set storage.cache_bytes=1GiB")]
@@ -67,7 +68,7 @@ pub struct Check {
     /// The same as --config FILE
     #[arg(value_name = "FILE", conflicts_with = "file")]
     pub named: Option<PathBuf>,
-    /// Only say whether it is right
+    /// Validate without printing the settings
     #[arg(short, long)]
     pub quiet: bool,
 }
@@ -84,8 +85,8 @@ impl Serve {
         let config = self.sources.load().or_else(|_| local.load())?;
         if !config.node.seeds.is_empty() {
             return Err(Failure::usage(
-                "--single-node contradicts node.seeds",
-                "leave out one of them; `kvasir init` forms a cluster of several nodes",
+                "--single-node cannot be used with node.seeds",
+                "remove one of them; `kvasir init` forms a cluster of several nodes",
             ));
         }
         Ok(config)
@@ -101,7 +102,8 @@ impl Sources {
         config::load(self.file.as_deref(), &self.settings, environment).map_err(|error| {
             Failure::usage(
                 format!("configuration: {error}"),
-                "`kvasir config example` shows every setting, `kvasir config check` reads a file",
+                "`kvasir config example` shows every setting; `kvasir config check` validates a \
+                 file",
             )
         })
     }
@@ -131,7 +133,7 @@ pub fn run(
             if !check.quiet {
                 let text = serde_yaml::to_string(&config).map_err(|error| {
                     Failure::error(
-                        format!("the configuration has no YAML form: {error}"),
+                        format!("the configuration cannot be encoded as YAML: {error}"),
                         "use --quiet to only check it",
                     )
                 })?;
@@ -147,7 +149,8 @@ fn is_here(setting: &str, path: &Path) -> bool {
     let exists = path.exists();
     if !exists {
         eprintln!(
-            "warning: {setting}: {} is not on this machine, and was not checked; no node starts without it",
+            "warning: {setting}: {} is not on this machine and was not checked; a node needs it \
+             to start",
             path.display()
         );
     }
@@ -161,7 +164,7 @@ fn check_users(file: &Path) -> Result<(), Failure> {
 
 fn unusable(said: &str) -> Failure {
     let (cause, next) =
-        said.rsplit_once(" try: ").unwrap_or((said, "correct it: no node starts with it"));
+        said.rsplit_once(" try: ").unwrap_or((said, "correct this before starting the node"));
     Failure::usage(cause.trim_end_matches(['.', ';']), next)
 }
 

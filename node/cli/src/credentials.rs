@@ -18,28 +18,27 @@ const TOKEN_FILE: &str = "KVASIR_TOKEN_FILE";
 /// A longer file holds no token, but something that was meant for another option.
 const TOKEN_MAX_BYTES: u64 = 4_096;
 
-/// How the two sides prove who they are.
+/// Authentication and TLS options.
 #[derive(Clone, Default, Args)]
 pub struct Credentials {
-    /// File with the bearer token for servers that ask for one, as admin ports off loopback do
+    /// File containing the bearer token, sent only to servers that require one
     /// [env: KVASIR_TOKEN_FILE]
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// The token itself. Everybody on this machine can read it in the list of processes:
-    /// --token-file keeps it from them [env: KVASIR_ADMIN_TOKEN]
+    /// Bearer token. Visible to other users in the process list, so prefer --token-file
+    /// [env: KVASIR_ADMIN_TOKEN]
     #[arg(long, value_name = "TOKEN", conflicts_with = "token_file")]
     pub token: Option<String>,
-    /// Speak TLS, with servers whose certificate one of the CAs in this file issued
+    /// Use TLS and verify servers against the CA certificates in this file
     #[arg(long, env = "KVASIR_CA", value_name = "FILE")]
     pub ca: Option<PathBuf>,
-    /// Certificate of the caller, for servers that ask for one
+    /// Client certificate for mutual TLS
     #[arg(long, env = "KVASIR_CERT", value_name = "FILE")]
     pub cert: Option<PathBuf>,
-    /// Private key of --cert; without it, the key in the same file
+    /// Private key for --cert [default: read from the --cert file]
     #[arg(id = "key_of_cert", long = "key", env = "KVASIR_KEY", value_name = "FILE")]
     pub key: Option<PathBuf>,
-    /// Name that the certificates of all servers must bear; without it, each bears the name or the
-    /// address by which it is asked
+    /// Name to verify in server certificates [default: the host being connected to]
     #[arg(long, env = "KVASIR_SERVER_NAME", value_name = "NAME")]
     pub server_name: Option<String>,
 }
@@ -68,8 +67,8 @@ impl Credentials {
     /// A file that is named cannot be used.
     pub fn tls(&self) -> Result<Option<Tls>, Failure> {
         let missing = |named: &str, other: &str| {
-            let message = format!("{named} says nothing without {other}");
-            Failure::usage(message, format!("add {other} FILE, or leave {named} out"))
+            let message = format!("{named} requires {other}");
+            Failure::usage(message, format!("add {other} FILE, or omit {named}"))
         };
         if self.cert.is_none() && self.key.is_some() {
             return Err(missing("--key", "--cert"));
@@ -116,20 +115,22 @@ impl Credentials {
         };
         let (option, value, next) = match why {
             Unusable::Authorities => {
-                ("--ca", file(&self.ca), "name the ca.crt that `kvasir cert` wrote")
+                ("--ca", file(&self.ca), "use the ca.crt that `kvasir cert` created")
             }
             Unusable::Certificate => {
-                ("--cert", file(&self.cert), "name the tls.crt that `kvasir cert client` wrote")
+                ("--cert", file(&self.cert), "use the tls.crt that `kvasir cert client` created")
             }
             Unusable::Key | Unusable::Mismatch => {
                 let key = if self.key.is_some() { &self.key } else { &self.cert };
-                ("--key", file(key), "name the tls.key that was written together with --cert")
+                ("--key", file(key), "use the tls.key that belongs to --cert")
             }
             Unusable::Name => {
                 let name = self.server_name.clone().unwrap_or_default();
-                ("--server-name", name, "name one as `kvasir cert show HOST:PORT` lists them")
+                ("--server-name", name, "use a name listed by `kvasir cert show HOST:PORT`")
             }
-            Unusable::Other(_) => ("--cert", file(&self.cert), "`kvasir cert show FILE` reads it"),
+            Unusable::Other(_) => {
+                ("--cert", file(&self.cert), "inspect it with `kvasir cert show FILE`")
+            }
         };
         Failure::usage(format!("{option} {value}: {why}"), next)
     }
@@ -157,7 +158,7 @@ pub(crate) fn read_pem(path: &Path) -> std::io::Result<String> {
 pub(crate) fn pem(option: &str, path: &Path) -> Result<Vec<u8>, Failure> {
     read_pem(path).map(String::into_bytes).map_err(|error| {
         let message = format!("{option} {} cannot be read: {error}", path.display());
-        Failure::usage(message, format!("name a PEM file: {option} FILE"))
+        Failure::usage(message, format!("specify a PEM file: {option} FILE"))
     })
 }
 
@@ -165,7 +166,7 @@ fn read(path: &Path) -> Result<String, Failure> {
     let unusable = |why: &str| {
         Failure::usage(
             format!("the token file {} cannot be used: {why}", path.display()),
-            "name a file that holds the token and nothing else: --token-file FILE",
+            "specify a file that contains only the token: --token-file FILE",
         )
     };
     let mut text = String::new();
@@ -183,8 +184,8 @@ fn checked(text: &str, whose: &str) -> Result<String, Failure> {
     let token = text.trim();
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(Failure::usage(
-            format!("{whose} is empty, or holds what no token can"),
-            "copy the token again; it has letters, digits and signs, and no spaces",
+            format!("{whose} is empty or contains invalid characters"),
+            "copy the token again; it consists of printable ASCII characters without spaces",
         ));
     }
     Ok(token.to_owned())
@@ -242,8 +243,8 @@ mod tests {
         assert!(with(&None, &None, &None).unwrap().is_none());
         assert!(with(&ca, &both, &None).unwrap().is_some(), "one file may hold both");
         for (refused, named) in [
-            (with(&None, &cert, &None), "--cert says nothing without --ca"),
-            (with(&ca, &None, &key), "--key says nothing without --cert"),
+            (with(&None, &cert, &None), "--cert requires --ca"),
+            (with(&ca, &None, &key), "--key requires --cert"),
             (with(&key, &None, &None), "--ca"),
             (with(&ca, &key, &key), "--cert"),
             (with(&ca, &cert, &None), "--key"),

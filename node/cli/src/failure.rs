@@ -12,8 +12,8 @@ use kvasir_core::admin_api::problem::code::UNKNOWN_ROUTE;
 use super::sanitize::escaped;
 
 /// What to do where somebody else answers than was meant.
-const PORTS: &str = "check the address: client commands ask the HTTP port (--server), cluster \
-                     commands the admin port (--admin)";
+const PORTS: &str = "check the address: client commands use the HTTP port (--server), cluster commands the admin \
+     port (--admin)";
 
 /// Exit codes of the command line. Wrong usage is 2 as well, given by the argument parser.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,13 +89,14 @@ impl Failure {
         // Whoever does not know what was asked says nothing of what is stored.
         let Ok(problem) = serde_json::from_slice::<Problem>(body) else {
             let text = String::from_utf8_lossy(&body[..body.len().min(200)]).trim().to_owned();
-            let message =
-                format!("{server} seems to be no Kvasir server: it answered {status} {text}");
+            let message = format!(
+                "{server} does not appear to be a Kvasir server: it returned {status} {text}"
+            );
             return Self::new(exit(Exit::Error), message, PORTS);
         };
         if problem.code == UNKNOWN_ROUTE {
             let message =
-                format!("{server} seems to be another port of Kvasir: {}", problem.detail);
+                format!("{server} appears to be the wrong Kvasir port: {}", problem.detail);
             return Self::new(exit(Exit::Error), message, PORTS);
         }
         let exit = exit(Exit::NotFound);
@@ -119,7 +120,7 @@ impl Failure {
                 "`kvasir status` shows which nodes are down; then try again".into()
             }
             Exit::NotFound => "check bucket and key with `kvasir where BUCKET KEY`".into(),
-            _ => "see `kvasir help` for what the command takes".into(),
+            _ => "see `kvasir help` for usage".into(),
         });
         Self::new(exit, message, next)
     }
@@ -178,14 +179,17 @@ mod tests {
     #[test]
     fn a_server_of_another_kind_is_no_key_that_is_absent() {
         let route = br#"{"title":"t","status":404,"code":"unknown_route","detail":"no such path"}"#;
-        for (body, told) in [(&b"<html>"[..], "no Kvasir server"), (route, "another port")] {
+        for (body, told) in [
+            (&b"<html>"[..], "does not appear to be a Kvasir server"),
+            (route, "appears to be the wrong Kvasir port"),
+        ] {
             let failure = Failure::answered("http://a:1", 404, body);
             assert_eq!(failure.exit, Exit::Error);
-            assert!(failure.message.starts_with(&format!("http://a:1 seems to be {told}")));
+            assert!(failure.message.starts_with(&format!("http://a:1 {told}")));
             assert!(failure.next.contains("--admin"), "{failure}");
         }
         let failure = Failure::answered("http://a:1", 503, b"<html>");
         assert_eq!(failure.exit, Exit::Unavailable);
-        assert!(failure.message.ends_with("it answered 503 <html>"), "{failure}");
+        assert!(failure.message.ends_with("it returned 503 <html>"), "{failure}");
     }
 }

@@ -60,29 +60,29 @@ pub enum Word {
     Del(values::Del),
     /// List the keys of a bucket
     Ls(ls::Ls),
-    /// Store every line of a file
+    /// Import keys from a CSV, TSV or JSON file
     Import(import::Import),
-    /// Write every key of a bucket as a line that import reads
+    /// Export a bucket as NDJSON
     Export(export::Export),
-    /// Backups: create, list, verify, restore, abandon, delete
+    /// Create, restore and manage backups
     #[command(subcommand)]
     Backup(Box<backup::BackupWord>),
-    /// Is my data safe now? Nodes, copies, operations
+    /// Show data safety, nodes and running operations
     Status(cluster::StatusArguments),
-    /// Who owns how much of the ring
+    /// Show partition ownership, or change cluster membership
     Ring(Box<cluster::RingArguments>),
-    /// Who owns a key, and what each replica holds of it
+    /// Show a key's owners and the contents of each replica
     Where(cluster::WhereArguments),
-    /// Settings of buckets: list, show, set
+    /// Show or change bucket settings
     #[command(subcommand)]
     Bucket(buckets::BucketWord),
-    /// Compare replicas now and mend what differs; how far it is
+    /// Run and monitor anti-entropy repair
     #[command(subcommand)]
     Repair(repair::RepairWord),
-    /// Certificates for TLS: make a CA, issue them for nodes and users, show what they say
+    /// Create a CA, and issue or inspect TLS certificates
     #[command(subcommand)]
     Cert(cert::CertWord),
-    /// Tokens for the access file: make one for a user
+    /// Generate access tokens
     #[command(subcommand)]
     Token(token::TokenWord),
 }
@@ -90,13 +90,13 @@ pub enum Word {
 /// Where client commands send their requests.
 #[derive(Debug, Clone, Args)]
 pub struct Target {
-    /// Servers, tried in order: HOST:PORT[,HOST:PORT...]; https://HOST:PORT, or --ca, for TLS
+    /// Servers to try in order, as HOST:PORT; use https://HOST:PORT or --ca for TLS
     #[arg(long, env = "KVASIR_URL", value_name = "URL[,URL]", default_value = servers::DEFAULT_SERVERS)]
     pub server: String,
-    /// How the result is written
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub output: Format,
-    /// How the two sides prove who they are
+    /// Authentication and TLS options
     #[command(flatten)]
     pub credentials: Credentials,
 }
@@ -104,14 +104,14 @@ pub struct Target {
 /// Where cluster commands send their requests.
 #[derive(Debug, Clone, Args)]
 pub struct AdminTarget {
-    /// Admin servers, tried in order. Without it: the host of each --server at port 9098, and for
-    /// a loopback host its own port + 200 as well (the layout of `kvasir dev`)
+    /// Admin servers to try in order [default: each --server host at port 9098; for loopback hosts
+    /// also its port + 200, as in `kvasir dev`]
     #[arg(long, env = "KVASIR_ADMIN_URL", value_name = "URL[,URL]")]
     pub admin: Option<String>,
-    /// Where client commands and the admin servers follow from
+    /// Connection and output options
     #[command(flatten)]
     pub target: Target,
-    /// Longest time for the whole command: 500ms, 5s, 1m
+    /// Request timeout across all servers tried, such as 500ms, 5s or 1m
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration)]
     pub timeout: Duration,
 }

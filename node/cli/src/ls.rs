@@ -25,32 +25,31 @@ const KEY_WIDTH: usize = 200;
   kvasir ls default --prefix cart/ --limit 20
   kvasir ls default -o json | jq -r .key
 
-Keys come in the order of their hashes, which looks like none. A key that is there from the beginning of
-the list to its end comes once; one that is written or deleted meanwhile may come or not. With -o json
-each key is an object on a line of its own, with key_b64 for keys that are no text.
+Keys are listed in hash order. A key that exists throughout appears once; a key written or
+deleted during the listing may or may not appear. -o json prints one object per line, with
+key_b64 for binary keys.
 
-A list reads what lies between the keys of the bucket too: it costs what all data costs, not what the
-bucket holds.")]
+Listing scans the keys of all buckets, so its cost depends on the total amount of data.")]
 pub struct Ls {
     /// Name of the bucket, 1 to 255 bytes
     pub bucket: String,
-    /// Only keys that begin so
+    /// Include only keys with this prefix
     #[arg(long, value_name = "PREFIX")]
     pub prefix: Option<String>,
-    /// Most keys; without it, all
+    /// Maximum number of keys [default: all]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub limit: Option<u64>,
-    /// Replicas that must answer for each part of the ring: one, quorum, all, local_one, local_quorum,
-    /// each_quorum or a number
+    /// Read consistency level: one, quorum, all, local_one, local_quorum, each_quorum or a number
     #[arg(short, value_name = "LEVEL")]
     pub r: Option<String>,
-    /// Whether stand-ins may answer for owners that are down; without it, as the bucket says
+    /// Use a sloppy quorum: count fallback replicas while owners are down [default: the bucket's
+    /// setting]
     #[arg(long, value_name = "true|false")]
     pub sloppy: Option<bool>,
-    /// Longest time for each thousand keys, over all servers that are tried
+    /// Timeout per 1,000 keys, across all servers tried
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     pub timeout: Duration,
-    /// Servers and form of the result
+    /// Connection and output options
     #[command(flatten)]
     pub target: Target,
 }
@@ -108,7 +107,9 @@ fn line(listed: &Listed, format: Format) -> Result<String, Failure> {
     let text = std::str::from_utf8(&key).ok();
     let key_b64 = text.is_none().then(|| BASE64_STANDARD.encode(&key));
     let row = serde_json::to_string(&Row { key: text, key_b64, siblings, bytes });
-    let row = row.map_err(|e| Failure::error(format!("no JSON: {e}"), "use `-o table`"))?;
+    let row = row.map_err(|e| {
+        Failure::error(format!("a key cannot be encoded as JSON: {e}"), "use `-o table`")
+    })?;
     Ok(row + "\n")
 }
 

@@ -14,12 +14,12 @@ use serde::Serialize;
 use super::failure::{Exit, Failure};
 use super::sanitize::escaped;
 
-/// How a result is written.
+/// Output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// For people.
+    /// Human-readable text.
     Table,
-    /// For programs: one JSON value, stable field names.
+    /// JSON with stable field names.
     Json,
 }
 
@@ -74,7 +74,7 @@ pub fn write_out(bytes: &[u8]) -> Result<(), Failure> {
 /// Writes a result as JSON and a newline to standard output.
 pub fn say_json<T: Serialize>(value: &T) -> Result<(), Failure> {
     let text = serde_json::to_string_pretty(value).map_err(|error| {
-        Failure::error(format!("the result has no JSON form: {error}"), "use `-o table`")
+        Failure::error(format!("the result cannot be encoded as JSON: {error}"), "use `-o table`")
     })?;
     say(&text)
 }

@@ -28,9 +28,9 @@ pub fn check(
     }
     Err(Failure::usage(
         format!(
-            "{} holds something other than earlier output of {option}, and is not overwritten",
+            "{} does not contain earlier output of {option}, and is not overwritten",
             path.display()
         ),
-        format!("name another file by {option}, or remove this one"),
+        format!("pass another file to {option}, or remove this one"),
     ))
 }

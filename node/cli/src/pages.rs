@@ -102,14 +102,14 @@ impl Wanted {
         if bucket == 0 || bucket > BUCKET_MAX_BYTES {
             return Err(Failure::usage(
                 format!("the bucket name has {bucket} bytes; 1 to {BUCKET_MAX_BYTES} are allowed"),
-                "name a bucket, for example `default`",
+                "specify a bucket, for example `default`",
             ));
         }
         let prefix = self.prefix.as_ref().map_or(0, String::len);
         if prefix > KEY_MAX_BYTES {
             return Err(Failure::usage(
-                format!("the prefix has {prefix} bytes; no key has more than {KEY_MAX_BYTES}"),
-                "name a shorter prefix",
+                format!("the prefix has {prefix} bytes; the limit is {KEY_MAX_BYTES}"),
+                "use a shorter prefix",
             ));
         }
         Ok(())
@@ -125,7 +125,7 @@ impl Listed {
         match (&self.key, &self.key_b64) {
             (Some(text), None) => Ok(text.clone().into_bytes()),
             (None, Some(text)) => decoded(text),
-            _ => Err(unreadable("a key has no name")),
+            _ => Err(unreadable("an entry has no key")),
         }
     }
 }
@@ -147,8 +147,8 @@ fn decoded(text: &str) -> Result<Vec<u8>, Failure> {
 /// A node says something that makes no sense.
 pub fn unreadable(why: &str) -> Failure {
     Failure::error(
-        format!("the list that came cannot be read: {why}"),
-        "check that `kvasir version` and the version of the nodes agree",
+        format!("invalid list response: {why}"),
+        "check that `kvasir version` matches the nodes",
     )
 }
 
@@ -163,7 +163,7 @@ pub async fn page(
     limit: u64,
 ) -> Result<Page, Failure> {
     let page = ask(client, wanted, (cursor, limit), None).await?.page;
-    page.ok_or_else(|| unreadable("it is said to be unchanged, and was never read"))
+    page.ok_or_else(|| unreadable("the node returned `not modified` for an unconditional request"))
 }
 
 /// The same, where a part may have been read before: `known` is the state that it was in.

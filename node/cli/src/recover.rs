@@ -18,14 +18,15 @@ use super::output;
   kvasir recover --quarantine /var/lib/kvasir
   kvasir recover --quarantine /var/lib/kvasir --accept-loss
 
-Stop the node first. Damaged files get a name in DIR/store/quarantine; every sound record is kept. What
-may be missing is marked: reads there answer an error, so that other replicas answer, until the range is
-rebuilt. With --accept-loss nothing is marked: only where no other replica has the data.")]
+Stop the node first. Corrupted files are quarantined in DIR/store/quarantine, and every intact
+record is kept. Key ranges that may have lost data are marked: reads of them fail on this node,
+so other replicas serve them until they are rebuilt. --accept-loss skips the marking; use it
+only if no other replica has the data.")]
 pub struct Recover {
     /// The data directory of the node (node.data_dir)
     #[arg(long, value_name = "DIR")]
     pub quarantine: PathBuf,
-    /// Serve what is left as if nothing were missing
+    /// Serve the remaining data without marking key ranges as lost
     #[arg(long)]
     pub accept_loss: bool,
 }
@@ -39,8 +40,8 @@ pub fn run(arguments: &Recover) -> Result<Exit, Failure> {
     if !dir.join("store").join("MANIFEST").exists() {
         return Err(Failure::new(
             Exit::Error,
-            format!("{} holds no store of a node", dir.display()),
-            "name the directory that node.data_dir names",
+            format!("{} does not contain a node's store", dir.display()),
+            "specify the node's data directory (node.data_dir)",
         ));
     }
     // Owned data, and beside it what is kept for other nodes.
@@ -61,9 +62,10 @@ fn failed(error: &SalvageError) -> Failure {
             "use the version that wrote it"
         }
         SalvageError::Open(OpenError::Damaged(_)) => {
-            "this file cannot be done without: move the directory aside and replace the node"
+            "the store cannot be recovered without this file: move the directory aside and \
+             replace the node"
         }
-        _ => "mend what the disk complains of and run it again; that is safe",
+        _ => "fix the disk error, then run the command again; it is safe to repeat",
     };
     Failure::new(Exit::Error, error.to_string(), next)
 }
@@ -71,11 +73,11 @@ fn failed(error: &SalvageError) -> Failure {
 /// What was found and done, a fact a line.
 fn report(store: &Path, told: &Salvaged) -> String {
     if told.damages.is_empty() && told.missing == 0 {
-        return format!("{}: nothing is damaged", store.display());
+        return format!("{}: no corruption found", store.display());
     }
     let mut lines: Vec<String> = told.damages.iter().map(|damage| format!("{damage}")).collect();
-    lines.extend(told.set_aside.iter().map(|path| format!("kept aside: {}", path.display())));
-    lines.push(format!("log records kept: {}, missing: {}", told.records, told.missing));
+    lines.extend(told.set_aside.iter().map(|path| format!("quarantined: {}", path.display())));
+    lines.push(format!("commit log records kept: {}, missing: {}", told.records, told.missing));
     lines.push(match told.lost_ranges {
         0 => "nothing is marked as lost".to_string(),
         ranges => format!(

@@ -21,16 +21,16 @@ use super::output::{self, Format};
 /// From one look at the progress to the next.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// What to do about anti-entropy.
+/// Subcommands of `kvasir repair`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum RepairWord {
-    /// Compare now: all of the node's replicas, or some partitions, or one bucket
+    /// Start a repair of the node's replicas, selected partitions or one bucket
     Start(Start),
-    /// How far the comparison is, and how the replicas are
+    /// Show repair progress and replica consistency
     Status(Plain),
-    /// Compare nothing, not in the background either, until it is resumed or the node restarts
+    /// Pause all anti-entropy on the node until it is resumed or the node restarts
     Pause(Plain),
-    /// Go on after a pause
+    /// Resume anti-entropy
     Resume(Plain),
 }
 
@@ -43,24 +43,24 @@ pub enum RepairWord {
 
 Exit code 4 with --wait: some pairs of replicas could not be compared.")]
 pub struct Start {
-    /// Only keys of this bucket
+    /// Repair only this bucket
     #[arg(long)]
     pub bucket: Option<String>,
-    /// Only these partitions: 3,8-15
+    /// Repair only these partitions, such as 3,8-15
     #[arg(long, value_name = "LIST", value_parser = partitions)]
     pub partitions: Option<Indexes>,
-    /// Wait until it is over, and show how far it is
+    /// Wait for completion and show progress
     #[arg(long)]
     pub wait: bool,
-    /// Admin servers and form of the result
+    /// Connection and output options
     #[command(flatten)]
     pub admin: AdminTarget,
 }
 
-/// Arguments of the other words.
+/// Arguments of the other subcommands.
 #[derive(Debug, Clone, Args)]
 pub struct Plain {
-    /// Admin servers and form of the result
+    /// Connection and output options
     #[command(flatten)]
     pub admin: AdminTarget,
 }
@@ -71,7 +71,7 @@ pub struct Indexes(Vec<u32>);
 
 /// Reads `3,8-15`.
 fn partitions(text: &str) -> Result<Indexes, String> {
-    let form = || "expected indexes and ranges of partitions, as in 3,8-15".to_owned();
+    let form = || "expected partition numbers or ranges, as in 3,8-15".to_owned();
     let number = |text: &str| text.parse::<u32>().ok().filter(|n| *n < 1 << 16).ok_or_else(form);
     let mut all = Vec::new();
     for part in text.split(',') {
@@ -142,8 +142,12 @@ async fn start(arguments: &Start) -> Result<Exit, Failure> {
 }
 
 async fn post(client: &Client, request: &RepairRequest) -> Result<(RepairStatus, String), Failure> {
-    let body = serde_json::to_vec(request)
-        .map_err(|e| Failure::error(format!("the request has no JSON form: {e}"), "report it"))?;
+    let body = serde_json::to_vec(request).map_err(|e| {
+        Failure::error(
+            format!("the request cannot be encoded as JSON: {e}"),
+            "report this as a bug",
+        )
+    })?;
     let ask = Ask {
         method: Method::POST,
         target: routes::REPAIR.to_owned(),
@@ -158,8 +162,8 @@ async fn post(client: &Client, request: &RepairRequest) -> Result<(RepairStatus,
     }
     let status = client.read(&reply).map_err(|error| {
         Failure::error(
-            format!("the answer of {} cannot be read: {error}", reply.server),
-            "check that it is an admin port, and that `kvasir version` fits the nodes",
+            format!("invalid response from {}: {error}", reply.server),
+            "check that this is an admin port and that `kvasir version` matches the nodes",
         )
     })?;
     Ok((status, reply.server))
@@ -175,7 +179,7 @@ fn say(admin: &AdminTarget, status: &RepairStatus) -> Result<Exit, Failure> {
 
 fn progress(status: &RepairStatus) -> String {
     format!(
-        "{} of {} comparisons done, {} skipped; {} keys mended with {}",
+        "{} of {} comparisons done, {} skipped; {} keys repaired, {} transferred",
         output::grouped(status.comparisons_done.into()),
         output::grouped(status.comparisons_total.into()),
         output::grouped(status.comparisons_skipped.into()),
@@ -188,8 +192,8 @@ fn drawn(status: &RepairStatus) -> String {
     let mut lines = Vec::new();
     let state = match (status.running, status.comparisons_total) {
         (true, _) => "running",
-        (false, 0) => "none was asked for",
-        (false, _) => "over",
+        (false, 0) => "none requested",
+        (false, _) => "finished",
     };
     let whose = match (&status.operation, &status.bucket) {
         (Some(id), _) => format!(" (operation {id})"),
@@ -208,7 +212,7 @@ fn drawn(status: &RepairStatus) -> String {
         output::age(Duration::from_millis(status.oldest_comparison_ms)),
     ));
     lines.push(format!(
-        "since start {} comparisons, {} keys mended, {}",
+        "since start {} comparisons, {} keys repaired, {}",
         output::grouped(status.comparisons_ever),
         output::grouped(status.keys_repaired_ever),
         output::bytes(status.bytes_ever),
@@ -216,12 +220,13 @@ fn drawn(status: &RepairStatus) -> String {
     if !status.compared_first.is_empty() {
         let first = status.compared_first.iter();
         let first = first.map(|one| format!("{} ({} partitions)", one.node, one.partitions));
-        lines.push(format!("first       {}", first.collect::<Vec<_>>().join(", ")));
+        lines.push(format!("priority    {}", first.collect::<Vec<_>>().join(", ")));
     }
     match status.tree {
-        None => lines.push("tree        off".to_owned()),
+        None => lines.push("Merkle tree off".to_owned()),
         Some(tree) => lines.push(format!(
-            "tree        2^{} leaves, {} of at most {}, {} parts in doubt, {} rebuilt, {} wrong leaves",
+            "Merkle tree 2^{} leaves, {} of at most {}, {} chunks unverified, {} rebuilt, {} \
+             wrong leaves",
             tree.bits,
             output::bytes(tree.memory_bytes),
             output::bytes(tree.memory_max_bytes),
@@ -264,6 +269,6 @@ mod tests {
         {
             assert!(text.contains(part), "{part}: {text}");
         }
-        assert!(text.ends_with("tree        off"));
+        assert!(text.ends_with("Merkle tree off"));
     }
 }

@@ -1,7 +1,7 @@
-//! Text of somebody else as people may see it.
+//! Escapes control characters in untrusted text before it reaches a terminal.
 //!
-//! A server, or whoever answers in its place, must not colour lines, move the cursor or write a line that looks like one
-//! of ours. Programs get every text as it came.
+//! A server or an impostor must not be able to colour lines, move the cursor or forge a line of
+//! output. Machine-readable output is not altered.
 
 use std::borrow::Cow;
 

@@ -66,7 +66,7 @@ pub fn parse_as(option: &str, list: &str, port: u16, tls: bool) -> Result<Vec<Se
         .collect();
     let servers = servers?;
     if servers.is_empty() {
-        return Err(refused(option, list, "it names no server"));
+        return Err(refused(option, list, "the server list is empty"));
     }
     Ok(servers)
 }
@@ -94,7 +94,7 @@ fn parse_one(option: &str, url: &str, port: u16, tls: bool) -> Result<Server, Fa
             return Err(refused(
                 option,
                 url,
-                &format!("`{scheme}` is not spoken, only http and https"),
+                &format!("unsupported scheme `{scheme}`; use http or https"),
             ));
         }
         None => (tls, url),
@@ -109,7 +109,7 @@ fn parse_one(option: &str, url: &str, port: u16, tls: bool) -> Result<Server, Fa
         Some(at) => {
             let (host, text) = authority.split_at(after_brackets + at);
             let port = text[1..].parse::<u16>().ok().filter(|port| *port > 0);
-            (host, port.ok_or_else(|| refused(option, url, "the port is not 1 to 65535"))?)
+            (host, port.ok_or_else(|| refused(option, url, "the port must be 1 to 65535"))?)
         }
     };
     if host.is_empty() || host.chars().any(char::is_whitespace) {

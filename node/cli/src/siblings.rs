@@ -34,7 +34,7 @@ pub fn parse(body: &[u8]) -> Result<Vec<Sibling>, Failure> {
     serde_json::from_slice(body).map_err(|error| {
         Failure::error(
             format!("the list of siblings cannot be read: {error}"),
-            "check that `kvasir version` and the version of the nodes agree",
+            "check that `kvasir version` matches the nodes",
         )
     })
 }
@@ -48,7 +48,7 @@ pub fn show(siblings: &[Sibling]) -> String {
             (Some(value), _) => {
                 (output::grouped(value.len() as u64), output::preview(value, VALUE_WIDTH))
             }
-            (None, _) => ("-".to_owned(), "(no value in the answer)".to_owned()),
+            (None, _) => ("-".to_owned(), "(no value in the response)".to_owned()),
         };
         let modified = match &sibling.modified {
             serde_json::Value::String(text) => text.clone(),
@@ -63,13 +63,12 @@ pub fn show(siblings: &[Sibling]) -> String {
 
 /// The failure that tells how to resolve them: write one value with the token that covers all.
 pub fn conflict(bucket: &str, key: &str, count: usize, token: Option<&str>) -> Failure {
-    let context = token.unwrap_or("TOKEN");
+    let context = token.unwrap_or("CONTEXT");
     Failure::new(
         super::Exit::Siblings,
         format!("{bucket}/{key} holds {count} concurrent values"),
         format!(
-            "decide on one value and store it over all of them: kvasir put {} {} VALUE --context \
-             {context}",
+            "resolve the conflict by writing one value: kvasir put {} {} VALUE --context {context}",
             quoted(bucket),
             quoted(key)
         ),

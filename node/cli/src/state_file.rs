@@ -35,7 +35,7 @@ pub fn load<State: DeserializeOwned>(
         Ok(text) => text,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(error) if error.raw_os_error() == Some(Errno::LOOP.raw_os_error()) => {
-            return Err(unusable(path, "it is a link, which anybody may have put there", option));
+            return Err(unusable(path, "it is a symbolic link, which is unsafe to follow", option));
         }
         Err(error) => return Err(unusable(path, &error.to_string(), option)),
     };
@@ -43,7 +43,7 @@ pub fn load<State: DeserializeOwned>(
         .map_err(|error| unusable(path, &error.to_string(), option))?;
     match format(&state) {
         FORMAT => Ok(Some(state)),
-        other => Err(unusable(path, &format!("its format {other} is not known"), option)),
+        other => Err(unusable(path, &format!("format {other} is not supported"), option)),
     }
 }
 
@@ -57,7 +57,7 @@ pub fn check_discardable<State: DeserializeOwned>(path: &Path) -> Result<(), Fai
                 "{} is not a state file of this command, and is not overwritten",
                 path.display()
             ),
-            "name another file by --state, or remove this one",
+            "pass another file to --state, or remove this one",
         )),
     }
 }
@@ -83,7 +83,7 @@ pub fn save(path: &Path, state: &impl Serialize) -> Result<(), Failure> {
     replace().map_err(|error| {
         Failure::error(
             format!("the state file {} cannot be written: {error}", path.display()),
-            "name one in a folder that can be written: --state FILE",
+            "choose a file in a writable directory with --state FILE",
         )
     })
 }
@@ -93,7 +93,7 @@ fn read(path: &Path) -> std::io::Result<Vec<u8>> {
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32;
     let file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
     if !file.metadata()?.is_file() {
-        return Err(std::io::Error::other("it is no file"));
+        return Err(std::io::Error::other("it is not a regular file"));
     }
     let mut text = Vec::new();
     file.take(STATE_MAX_BYTES).read_to_end(&mut text)?;
@@ -111,6 +111,6 @@ pub fn beside(path: &Path, ending: &str) -> PathBuf {
 pub fn unusable(path: &Path, why: &str, option: &str) -> Failure {
     Failure::error(
         format!("the state file {} cannot be used: {why}", path.display()),
-        format!("begin again with --restart, or keep both with another {option} FILE"),
+        format!("start over with --restart, or keep both by using another {option} FILE"),
     )
 }

@@ -235,14 +235,14 @@ fn nodes_that_the_cluster_names_are_asked_over_tls_too() {
             command(&[&["status", "--admin"], more].concat()).await.unwrap_err().to_string()
         };
         let nobody = refused(&[&https]).await;
-        assert!(
-            nobody.contains("nothing says which CA") && nobody.contains("--ca FILE"),
-            "{nobody}"
-        );
+        assert!(nobody.contains("no CA is configured") && nobody.contains("--ca FILE"), "{nobody}");
         let plain = refused(&[&bare]).await;
-        assert!(plain.contains("speaks TLS") && plain.contains(&https), "{plain}");
+        assert!(plain.contains("requires TLS") && plain.contains(&https), "{plain}");
         let name = refused(&[&https, "--ca", &ca, "--server-name", "other"]).await;
-        assert!(name.contains("not for other") && name.contains("try: ask it by a name"), "{name}");
+        assert!(
+            name.contains("not for other") && name.contains("try: connect using a name"),
+            "{name}"
+        );
         assert_eq!(command(&["cert", "show", &bare]).await, Ok(Exit::Ok));
     });
 }

@@ -14,10 +14,10 @@ use serde_json::json;
 use super::failure::{Exit, Failure};
 use super::output::{Format, say};
 
-/// What to do about tokens.
+/// Subcommands of `kvasir token`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum TokenWord {
-    /// Make a token for a user, and the line for the access file that lets it in
+    /// Generate a token for a user, and its hash for the access file
     New(New),
 }
 
@@ -28,14 +28,14 @@ pub enum TokenWord {
   kvasir token new shop -o json
   HASH=$(kvasir token new shop --out shop.token)
 
-Without --out nothing is stored: the token is shown this once. The access file of the nodes takes the hash alone.")]
+Without --out the token is shown once and not stored. Put only the hash in the access file.")]
 pub struct New {
-    /// Name of the user, as it stands in the access file
+    /// User name, as in the access file
     pub user: String,
     /// Write the token to this new file, and print only its hash
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
-    /// How the result is written
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub output: Format,
 }
@@ -45,7 +45,10 @@ pub fn run(word: &TokenWord) -> Result<Exit, Failure> {
     let TokenWord::New(New { user, out, output }) = word;
     let mut random = [0; 32];
     SysRng.try_fill_bytes(&mut random).map_err(|error| {
-        Failure::error(format!("the system gives no random numbers: {error}"), "try it again")
+        Failure::error(
+            format!("the system's random number generator failed: {error}"),
+            "run the command again",
+        )
     })?;
     let (token, hash) = drawn(user, &random)?;
     if let Some(path) = out {
@@ -56,8 +59,8 @@ pub fn run(word: &TokenWord) -> Result<Exit, Failure> {
         Format::Table if out.is_some() => say(&hash)?,
         Format::Json => say(&json!({"token": token, "hash": hash}).to_string())?,
         Format::Table => say(&format!(
-            "token, for {user} alone:        {token}\n\
-             hash, under tokens in the file: {hash}"
+            "token for {user} (keep it secret): {token}\nhash for `tokens` in the access file: \
+             {hash}"
         ))?,
     }
     Ok(Exit::Ok)
@@ -68,7 +71,7 @@ fn save(path: &Path, token: &str) -> Result<(), Failure> {
     file.and_then(|mut file| writeln!(file, "{token}")).map_err(|error| {
         Failure::error(
             format!("{} cannot be created: {error}", path.display()),
-            "name a new file by --out",
+            "pass a new file to --out",
         )
     })
 }
@@ -76,8 +79,8 @@ fn save(path: &Path, token: &str) -> Result<(), Failure> {
 fn drawn(user: &str, random: &[u8; 32]) -> Result<(String, String), Failure> {
     let token = make(user, random).ok_or_else(|| {
         Failure::usage(
-            format!("`{}` cannot be the name of a user", user.escape_debug()),
-            "1 to 63 letters, digits, `-`, `_` and `.`",
+            format!("`{}` is not a valid user name", user.escape_debug()),
+            "use 1 to 63 letters, digits, `-`, `_` or `.`",
         )
     })?;
     let secret = Token::read(&token).map(|token| SecretHash::of(token.secret).to_string());

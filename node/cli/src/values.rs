@@ -26,36 +26,35 @@ const ACKS: &str = "x-kvasir-acks";
 const REPLICAS: &str = "x-kvasir-replicas";
 const TTL: &str = "x-kvasir-ttl";
 
-/// What every request for one key may say.
+/// Options of all single-key commands.
 #[derive(Debug, Clone, Args)]
 pub struct Key {
     /// Name of the bucket, 1 to 255 bytes; needs no declaration
     pub bucket: String,
-    /// The key, 1 to 4096 bytes; may hold slashes
+    /// The key, 1 to 4096 bytes; may contain slashes
     pub key: String,
-    /// Servers and form of the result
+    /// Connection and output options
     #[command(flatten)]
     pub target: Target,
-    /// Longest time for the request over all servers that are tried: 500ms, 5s, 1m
+    /// Request timeout across all servers tried, such as 500ms, 5s or 1m
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = super::duration)]
     pub timeout: Duration,
-    /// Whether stand-ins may answer for owners that are down; without it, as the bucket says
+    /// Use a sloppy quorum: count fallback replicas while owners are down [default: the bucket's
+    /// setting]
     #[arg(long, value_name = "true|false")]
     pub sloppy: Option<bool>,
 }
 
-/// What writes may say besides.
+/// Options of writes.
 #[derive(Debug, Clone, Args)]
 pub struct Write {
-    /// Token of the version that this write follows, or @FILE that holds it; without it the write
-    /// is blind and may become a sibling of what is stored
-    #[arg(long, value_name = "TOKEN|@FILE")]
+    /// Causal context from an earlier read or write, or @FILE to read it from a file
+    #[arg(long, value_name = "CONTEXT|@FILE")]
     pub context: Option<String>,
-    /// Copies that must acknowledge: one, quorum, all, local_one, local_quorum, each_quorum or a
-    /// number
+    /// Write consistency level: one, quorum, all, local_one, local_quorum, each_quorum or a number
     #[arg(short, value_name = "LEVEL")]
     pub w: Option<String>,
-    /// How safe a copy is before it counts: memory, periodic, group or each
+    /// Durability required before a replica acknowledges
     #[arg(long, value_name = "MODE", value_parser = ["memory", "periodic", "group", "each"])]
     pub durability: Option<String>,
 }
@@ -65,25 +64,26 @@ pub struct Write {
 #[command(after_help = "Examples:
   kvasir put default cart/42 milk
   kvasir put default photo - --content-type image/png < photo.png
-  TOKEN=$(kvasir put default cart/42 milk)
-  kvasir put default cart/42 milk,eggs --context \"$TOKEN\"
+  CONTEXT=$(kvasir put default cart/42 milk)
+  kvasir put default cart/42 milk,eggs --context \"$CONTEXT\"
 
-Without --context the write is blind: what it did not see stays beside it, and the next get shows
-both. A put may be sent twice when a server does not answer; equal values are shown as one.")]
+Prints the causal context of the write. Without --context the write is blind: existing values
+remain as siblings, and the next get returns all of them. A put may be sent twice if a server
+does not respond; equal values are returned as one.")]
 pub struct Put {
     /// Bucket and key
     #[command(flatten)]
     pub key: Key,
-    /// The value; `-` or nothing reads standard input
+    /// The value; read from standard input if `-` or omitted
     #[arg(value_name = "VALUE|-", allow_hyphen_values = true)]
     pub value: Option<String>,
-    /// Context, copies and durability
+    /// Causal context, consistency level and durability
     #[command(flatten)]
     pub write: Write,
-    /// How long the value lives: 30s, 5m, 1h; without it, as the bucket says
+    /// Time to live, such as 30s, 5m or 1h [default: the bucket's setting]
     #[arg(long, value_name = "DURATION", value_parser = super::duration)]
     pub ttl: Option<Duration>,
-    /// Media type kept with the value
+    /// Media type to store with the value
     #[arg(long, value_name = "TYPE")]
     pub content_type: Option<String>,
 }
@@ -92,23 +92,22 @@ pub struct Put {
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Examples:
   kvasir get default cart/42
-  kvasir get default cart/42 -r all -o json     with what is left of its life, if it ends
-  kvasir get default cart/42 --context-to token && kvasir put default cart/42 tea --context @token
+  kvasir get default cart/42 -r all -o json     includes the remaining TTL
+  kvasir get default cart/42 --context-to context && kvasir put default cart/42 tea --context @context
 
-Exit code 3: nothing is stored. Exit code 5: the key holds several values; they are listed, and the
-error says how to resolve them.")]
+Exits with 3 if the key is not found. Exits with 5 if the key has siblings; they are listed,
+with the command that resolves them.")]
 pub struct Get {
     /// Bucket and key
     #[command(flatten)]
     pub key: Key,
-    /// Replicas that must answer: one, quorum, all, local_one, local_quorum, each_quorum or a
-    /// number
+    /// Read consistency level: one, quorum, all, local_one, local_quorum, each_quorum or a number
     #[arg(short, value_name = "LEVEL")]
     pub r: Option<String>,
     /// Read only the sibling with this vtag
     #[arg(long, value_name = "VTAG")]
     pub vtag: Option<String>,
-    /// Write the token of what was read to this file, for `--context @FILE`
+    /// Save the causal context to this file, for `--context @FILE`
     #[arg(long, value_name = "FILE")]
     pub context_to: Option<std::path::PathBuf>,
 }
@@ -117,15 +116,16 @@ pub struct Get {
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Examples:
   kvasir del default cart/42
-  kvasir del default cart/42 --context @token
+  kvasir del default cart/42 --context @context
 
-With --context only what the token covers is deleted; a value written in between stays. Without it
-the node reads at quorum first and deletes what it sees. Deleting what is not there is no error.")]
+With --context, only the values that the causal context covers are deleted; concurrent writes
+survive. Without it, the node first reads at quorum and deletes what it finds. Deleting a
+missing key succeeds.")]
 pub struct Del {
     /// Bucket and key
     #[command(flatten)]
     pub key: Key,
-    /// Context, copies and durability
+    /// Causal context, consistency level and durability
     #[command(flatten)]
     pub write: Write,
 }
@@ -176,7 +176,7 @@ pub async fn get(arguments: &Get) -> Result<Exit, Failure> {
                 Exit::NotFound,
                 format!("nothing is stored under {bucket}/{key}"),
                 format!(
-                    "check the name, or what each replica holds: kvasir where {} {}",
+                    "check the name, or inspect the replicas: kvasir where {} {}",
                     siblings::quoted(bucket),
                     siblings::quoted(key)
                 ),
@@ -265,7 +265,7 @@ fn value_of(argument: Option<&str>) -> Result<Bytes, Failure> {
     };
     if value.len() > VALUE_HARD_MAX_BYTES {
         return Err(Failure::usage(
-            format!("the value is longer than {VALUE_HARD_MAX_BYTES} bytes, the most there can be"),
+            format!("the value exceeds the limit of {VALUE_HARD_MAX_BYTES} bytes"),
             "store it in parts, each under its own key",
         ));
     }
@@ -276,8 +276,8 @@ fn save(path: &Path, token: &str) -> Result<(), Failure> {
     crate::overwrite::check("--context-to", path, |old| Token::is_well_formed(old.trim_ascii()))?;
     std::fs::write(path, token).map_err(|error| {
         Failure::error(
-            format!("the token cannot be written to {}: {error}", path.display()),
-            "name a file in a folder that can be written",
+            format!("the causal context cannot be written to {}: {error}", path.display()),
+            "choose a file in a writable directory",
         )
     })
 }
@@ -300,7 +300,7 @@ impl Write {
             None => context.clone(),
             Some(path) => std::fs::read_to_string(path).map_err(|error| {
                 Failure::usage(
-                    format!("the token cannot be read from {path}: {error}"),
+                    format!("the causal context cannot be read from {path}: {error}"),
                     "write it with `kvasir get BUCKET KEY --context-to FILE`",
                 )
             })?,
@@ -308,8 +308,8 @@ impl Write {
         let token = token.trim().to_owned();
         if token.is_empty() {
             return Err(Failure::usage(
-                "the token is empty",
-                "leave --context out for a blind write, or take the token of a get or put",
+                "the causal context is empty",
+                "omit --context for a blind write, or use the context returned by a get or put",
             ));
         }
         Ok(vec![(CONTEXT, token)])

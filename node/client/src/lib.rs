@@ -1,4 +1,4 @@
-//! HTTP connections to one node, for everybody who asks one: the command line, the operator and the tests.
+//! An HTTP connection pool for one node, used by the command line, the operator and the tests.
 //!
 //! Whether a request may be sent again depends on whether the node can have seen it, so each failure says that. How a
 //! node is reached is a [`Dial`].
@@ -134,7 +134,8 @@ impl<D: Dial> Connections<D> {
             if unsent { Broken::NotSent(why) } else { Broken::Sent(why) }
         })?;
         let (head, body) = response.into_parts();
-        let too_long = || Broken::Sent(format!("the answer is longer than {} bytes", self.largest));
+        let too_long =
+            || Broken::Sent(format!("the response is longer than {} bytes", self.largest));
         if body.size_hint().lower() > self.largest as u64 {
             return Err(too_long());
         }

@@ -1,4 +1,4 @@
-//! Which certificate a server shows, whoever issued it.
+//! Fetches the certificate that a server presents, without verifying its issuer.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -34,7 +34,7 @@ pub async fn shown_certificates(address: &str, until: Instant) -> Result<Vec<Vec
         .with_custom_certificate_verifier(looks.clone())
         .with_no_client_auth();
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let name = server_name(host).ok_or_else(|| not_sent(&"it has no name"))?;
+    let name = server_name(host).ok_or_else(|| not_sent(&"invalid host name"))?;
     let tcp = timeout_at(until, Tcp.dial(address)).await.map_err(late)?;
     let tcp = tcp.map_err(|error| not_sent(&error))?;
     let greeting = TlsConnector::from(Arc::new(config)).connect(name, tcp);
@@ -43,7 +43,7 @@ pub async fn shown_certificates(address: &str, until: Instant) -> Result<Vec<Vec
     match greeted {
         // Whoever wants a certificate of the caller ends the greeting, after it has shown its own.
         _ if !seen.is_empty() => Ok(seen),
-        Ok(_) => Err(not_sent(&"it shows no certificate")),
+        Ok(_) => Err(not_sent(&"the TLS handshake included no certificate")),
         Err(error) => {
             Err(Distrust::of(&error)
                 .map_or(Broken::Untrusted(Distrust::PlainOnly), Broken::Untrusted))

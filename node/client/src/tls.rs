@@ -38,13 +38,13 @@ pub struct Tls {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unusable {
     /// The CAs.
-    #[error("it holds no certificate of a CA that can be read")]
+    #[error("it contains no readable CA certificate")]
     Authorities,
     /// The caller's own certificate.
-    #[error("it holds no certificate that can be read")]
+    #[error("it contains no readable certificate")]
     Certificate,
     /// Its private key.
-    #[error("it holds no private key that can be read")]
+    #[error("it contains no readable private key")]
     Key,
     /// The key is of another certificate.
     #[error("the private key belongs to another certificate")]

@@ -1,4 +1,4 @@
-//! Why two ends of a connection cannot come to a secure one, in words for people.
+//! TLS handshake failures, classified and worded for users.
 
 use std::error::Error;
 use std::io;
@@ -10,7 +10,7 @@ use tokio_rustls::rustls::{self, AlertDescription, CertificateError};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Distrust {
     /// The node's certificate is of a CA that the caller does not trust.
-    #[error("its certificate is of a CA that is not trusted here")]
+    #[error("its certificate was issued by a CA that is not trusted")]
     UnknownCa,
     /// The node's certificate is over.
     #[error("its certificate is expired, or the clock of this machine is wrong")]
@@ -27,19 +27,19 @@ pub enum Distrust {
         presented: String,
     },
     /// The node takes plain connections alone.
-    #[error("it does not speak TLS")]
+    #[error("it does not accept TLS connections")]
     PlainOnly,
     /// The node takes encrypted connections alone.
-    #[error("it speaks TLS, and was asked in plain text")]
+    #[error("it requires TLS, but the request was plaintext")]
     TlsOnly,
     /// The node wants to know who asks.
-    #[error("it asks for a certificate of the caller")]
+    #[error("it requires a client certificate")]
     CertificateWanted,
     /// The node does not take the caller's certificate.
-    #[error("it refuses the certificate of the caller: {0}")]
+    #[error("it rejected the client certificate: {0}")]
     CertificateRefused(&'static str),
     /// Anything else.
-    #[error("no secure connection: {0}")]
+    #[error("TLS connection failed: {0}")]
     Other(String),
 }
 
@@ -110,15 +110,17 @@ impl From<&AlertDescription> for Distrust {
             AlertDescription::CertificateRequired => return Self::CertificateWanted,
             // The latter where two CAs have the same name.
             AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-                "it does not trust its CA"
+                "the issuing CA is not trusted"
             }
             AlertDescription::CertificateExpired => "it is expired",
             AlertDescription::CertificateRevoked => "it is revoked",
             AlertDescription::BadCertificate
             | AlertDescription::CertificateUnknown
             | AlertDescription::UnsupportedCertificate
-            | AlertDescription::AccessDenied => "it may be for another purpose",
-            other => return Self::Other(format!("it ended the greeting with {other:?}")),
+            | AlertDescription::AccessDenied => "it may not be valid for client authentication",
+            other => {
+                return Self::Other(format!("the server aborted the handshake with {other:?}"));
+            }
         })
     }
 }

@@ -55,13 +55,12 @@ impl Config {
             one == "*" || host.is_some_and(|host| !host.is_empty() && !host.contains('/'))
         };
         if let Some(one) = self.http.origins.iter().find(|one| !is_origin(one)) {
-            let why =
-                format!("{one:?} is no origin: write such as https://shop.example, without a path");
+            let why = format!("{one:?} must have the form https://shop.example, with no path");
             return wrong("http.origins", why);
         }
         self.validate_bounds()?;
         if let Err(error) = tracing_subscriber::EnvFilter::try_new(&self.log.filter) {
-            return wrong("log.filter", format!("{error}: write such as info,kvasir::peer=debug"));
+            return wrong("log.filter", format!("{error}: try info or info,kvasir::peer=debug"));
         }
         if !(BITS_MIN..=BITS_MAX).contains(&self.repair.tree_bits) {
             return wrong("repair.tree_bits", format!("must be {BITS_MIN} to {BITS_MAX}"));
@@ -153,21 +152,21 @@ impl Config {
                 return invalid("redis.listen", &why);
             }
             if [http, peer, admin].iter().any(|other| clash(redis, other)) {
-                return invalid("redis.listen", "must not share its port with another one");
+                return invalid("redis.listen", "must not share its port with another listener");
             }
             if !is_loopback(redis) && self.access.file.is_none() {
                 return invalid(
                     "redis.listen",
-                    "must be an address that only this machine reaches, as 127.0.0.1:6379, because that port asks \
-                     nobody for a password without access.file",
+                    "must be a loopback address such as 127.0.0.1:6379, because the Redis port \
+                     has no authentication without access.file",
                 );
             }
         }
         match &self.node.advertise {
             None if is_wildcard(http) || is_wildcard(peer) || is_wildcard(admin) => invalid(
                 "node.advertise",
-                "must name the host that others reach this node by, because a port listens on all \
-                 addresses",
+                "must be set to this node's reachable host name or address when a port listens \
+                 on all addresses",
             ),
             Some(host) if host.is_empty() || host.contains(['/', ' ']) => {
                 invalid("node.advertise", "must be a host name or an address, without a port")

@@ -1,5 +1,5 @@
-//! What `kvasir dev` tells its nodes to do with their frames, to show what a bad network does: one line of JSON over
-//! the standard input that ties each node to it.
+//! Network fault injection for `kvasir dev`: which peer frames a node drops or delays, sent as one
+//! line of JSON on the node's standard input.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// The longest that frames are held back, in milliseconds: each waits in memory.
 pub const DELAY_MAX_MS: u64 = 10_000;
 
-/// Everything that one node is to do; replaces what it was told before.
+/// The faults that one node injects; replaces all earlier ones.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Orders {

@@ -27,66 +27,71 @@ pub use users::{parse_users, read_users};
 /// The annotated file with every default.
 pub const EXAMPLE: &str = include_str!("../../config.example.yaml");
 
-/// Everything a node can be told.
+/// Configuration of a Kvasir node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// The node itself.
+    /// Data directory, discovery, topology and shutdown.
     pub node: NodeConfig,
-    /// The client API.
+    /// The HTTP API for clients.
     pub http: HttpConfig,
-    /// The port for Redis clients.
+    /// The Redis interface. It uses the value size, request timeout and memory limits of the `http`
+    /// section.
     pub redis: RedisConfig,
     /// Traffic between nodes.
     pub peer: PeerConfig,
-    /// Probes, metrics, cluster administration.
+    /// The admin API: health probes, metrics and cluster administration.
     pub admin: AdminConfig,
-    /// Encrypted connections.
+    /// TLS certificates and the TLS level of each port. A `levels` file in `tls.dir` overrides the
+    /// levels set here and is reloaded when it changes.
     pub tls: TlsConfig,
-    /// Who may do what on the ports for clients.
+    /// Authentication and authorization.
     pub access: AccessConfig,
-    /// Who is there and who is up.
+    /// Gossip membership and the phi accrual failure detector.
     pub gossip: GossipSection,
-    /// The engine.
+    /// The LSM storage engine.
     pub storage: StorageConfig,
-    /// Copies and notes kept for owners that are down.
+    /// Hinted handoff: fallback replicas and hints stored for owners that are down.
     pub handoff: HandoffConfig,
-    /// Copies of partitions that move.
+    /// Partition transfers during ring operations.
     pub moves: MovesConfig,
-    /// Comparing replicas and mending what differs.
+    /// Anti-entropy repair with Merkle trees.
     pub repair: RepairConfig,
-    /// When what was deleted gives its space back.
+    /// Reclaiming the disk space of tombstones.
     pub reclaim: ReclaimConfig,
-    /// Threads that serve.
+    /// Worker threads that serve requests.
     pub workers: WorkersConfig,
-    /// Logs, to standard error.
+    /// Logging to standard error.
     pub log: LogConfig,
 }
 
-/// The node itself.
+/// Data directory, discovery, topology and shutdown.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct NodeConfig {
-    /// Where the node keeps its data and its identity. One process at a time.
+    /// Directory for the node's data and identity. Only one process can use it at a time.
     pub data_dir: PathBuf,
-    /// Peer addresses (`host:port`) to ask for the others; its own may be among them.
+    /// Peer addresses (`host:port`) used to discover the cluster. The list may include this node,
+    /// and a name may resolve to several nodes.
     pub seeds: Vec<String>,
-    /// Host that others reach this node by; absent: the host that each port listens on.
+    /// Host name or address at which others reach this node. If unset, each port's listen host is
+    /// used. Required when a port listens on all addresses.
     pub advertise: Option<String>,
-    /// The physical machine: two copies of a key never share one. Empty: the host name.
+    /// Name of the physical machine. Two replicas of a key are never placed on the same machine. If
+    /// empty, the host name is used.
     pub machine: String,
-    /// Rack.
+    /// Rack of this node, a failure domain for replica placement.
     pub rack: String,
-    /// Zone.
+    /// Availability zone of this node, a failure domain for replica placement.
     pub zone: String,
-    /// Data center.
+    /// Data center of this node. Each data center has its own replication factor.
     pub datacenter: String,
-    /// Share of the data relative to the other nodes, at least 1.
+    /// This node's share of the data, relative to the weights of the other nodes. At least 1.
     pub weight: u32,
-    /// How long a node that is told to stop goes on as before while `/readyz` says that it is not
-    /// ready, so that load balancers send nothing more; comes before `grace`.
+    /// How long a stopping node keeps serving while `/readyz` reports not ready, so that load
+    /// balancers can remove it. Precedes `node.grace`. Use a few seconds on Kubernetes.
     pub drain_delay: Duration,
-    /// How long a stop waits for requests in flight.
+    /// How long shutdown waits for requests in flight.
     pub grace: Duration,
 }
 
@@ -107,37 +112,40 @@ impl Default for NodeConfig {
     }
 }
 
-/// The client API.
+/// The HTTP API for clients.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct HttpConfig {
-    /// `host:port` to listen on.
+    /// Listen address (`host:port`) of the HTTP API.
     pub listen: String,
-    /// Largest value, at most 16 MiB.
+    /// Maximum size of a value, up to 16 MiB.
     pub value_max_bytes: Size,
-    /// Deadline of a request that names none.
+    /// Timeout of requests that do not specify one.
     pub timeout: Duration,
-    /// Largest deadline a request may name.
+    /// Maximum timeout that a request may specify, up to 10 minutes.
     pub timeout_max: Duration,
-    /// Connections of each worker. At the bound, one that asked for nothing for longest makes room; where
-    /// none has for a second, the newcomer is refused.
+    /// Maximum HTTP connections per worker. At the limit, the longest-idle connection is closed; if
+    /// none has been idle for a second, the new one is rejected.
     pub connections_max: u32,
-    /// Requests that each worker answers at once; more are refused with 503 `overloaded`.
+    /// Maximum concurrent requests per worker. Further requests get 503 `overloaded`.
     pub requests_max: u32,
-    /// Request bodies held by each worker at once; more are refused with 503.
+    /// Maximum total size of buffered request bodies per worker. Further requests get 503.
     pub bodies_max_bytes: Size,
-    /// Answers of each worker that clients have not read yet; beyond that reads are refused with 503.
+    /// Maximum total size of responses that clients have not yet read, per worker. Further reads
+    /// get 503.
     pub answers_max_bytes: Size,
-    /// How long a client may take to send the head of a request, from its first byte on, or its first
-    /// request at all.
+    /// Time allowed for sending request headers, counted from their first byte. Also limits the
+    /// wait for a connection's first request.
     pub head_timeout: Duration,
-    /// How long a connection is kept between two requests.
+    /// How long an idle connection stays open between requests.
     pub idle_timeout: Duration,
-    /// How long a body may take, beside one second for each 64 KiB of it.
+    /// Time allowed for sending a request body, plus one second per 64 KiB.
     pub body_timeout: Duration,
-    /// How long a client may leave an answer unread; all of it may take one second more for each 64 KiB.
+    /// How long a client may leave a response unread. The whole response may take one more second
+    /// per 64 KiB.
     pub write_timeout: Duration,
-    /// Pages that browsers may use this port for, as `https://shop.example`; `*` for all.
+    /// Origins from which browsers may use the HTTP API, such as `https://shop.example`, or `*` for
+    /// all.
     pub origins: Vec<String>,
 }
 
@@ -161,13 +169,15 @@ impl Default for HttpConfig {
     }
 }
 
-/// The port for Redis clients. Deadlines and memory are those of the client API.
+/// The Redis interface. It uses the value size, request timeout and memory limits of the `http`
+/// section.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RedisConfig {
-    /// `host:port` to listen on; none: there is no such port. Without `access.file` on this machine's loopback.
+    /// Listen address (`host:port`) for Redis clients, such as `127.0.0.1:6379`. If unset, the
+    /// interface is disabled. Must be a loopback address unless `access.file` is set.
     pub listen: Option<String>,
-    /// Connections of each worker; more are refused.
+    /// Maximum Redis connections per worker. Further connections are rejected.
     pub connections_max: u32,
 }
 
@@ -181,20 +191,23 @@ impl Default for RedisConfig {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct PeerConfig {
-    /// `host:port` to listen on.
+    /// Listen address (`host:port`) for other nodes.
     pub listen: String,
-    /// Connections that each worker accepts; more are refused.
+    /// Maximum incoming peer connections per worker. Further connections are rejected.
     pub connections_max: u32,
-    /// Requests of other nodes for their clients that each worker has in work at once; beside them an eighth
-    /// as many for each of hand-back, repair and copies that move. More are refused.
+    /// Maximum concurrent requests per worker that peers make on behalf of clients. Hinted handoff,
+    /// repair and partition transfers each get an additional eighth of this. Further requests are
+    /// rejected.
     pub requests_max: u32,
-    /// Bytes of those requests.
+    /// Maximum total size per worker of the requests counted by `peer.requests_max`.
     pub requests_max_bytes: Size,
-    /// Answers of each worker that other nodes have not read yet; what finds no room is refused.
+    /// Maximum total size of responses that peers have not yet read, per worker. Requests whose
+    /// response does not fit are rejected.
     pub replies_max_bytes: Size,
-    /// Requests of each worker that may wait for one other node, sent or not; more fail at once.
+    /// Maximum queued or in-flight requests from one worker to one peer. Further requests fail
+    /// immediately, so that a slow peer does not delay others.
     pub queue_max: u32,
-    /// Bytes of those requests.
+    /// Maximum total size, per worker and peer, of the requests counted by `peer.queue_max`.
     pub queue_max_bytes: Size,
 }
 
@@ -212,14 +225,14 @@ impl Default for PeerConfig {
     }
 }
 
-/// Probes, metrics, cluster administration.
+/// The admin API: health probes, metrics and cluster administration.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct AdminConfig {
-    /// `host:port` to listen on.
+    /// Listen address (`host:port`) of the admin API.
     pub listen: String,
-    /// File with the bearer token that mutating and replica-read routes need; without one these routes
-    /// work on a loopback listener only.
+    /// File containing the admin bearer token, for routes that change state or read replicas.
+    /// Without this or `access.file`, those routes work only on a loopback listener.
     pub token_file: Option<PathBuf>,
 }
 
@@ -229,21 +242,22 @@ impl Default for AdminConfig {
     }
 }
 
-/// Who is there and who is up.
+/// Gossip membership and the phi accrual failure detector.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct GossipSection {
-    /// How often the heartbeat counter rises and the list is sent.
+    /// How often the node increments its heartbeat and gossips its member list.
     pub interval: Duration,
-    /// Members that the list is sent to each time.
+    /// Number of members contacted in each gossip round.
     pub fanout: u32,
-    /// Suspicion (phi) at which a member is suspected.
+    /// Phi threshold at which a member is suspected.
     pub phi_suspect: f64,
-    /// Suspicion (phi) at which a member is held for down.
+    /// Phi threshold at which a member is considered down.
     pub phi_down: f64,
-    /// Members through which a suspected one is asked before it is held for down; at most 16, 0: none.
+    /// Number of members that probe a suspected member indirectly before it is considered down. At
+    /// most 16; 0 disables indirect probes.
     pub probe_helpers: u32,
-    /// Members named in one list; a larger cluster is told of in parts. 64 to 32,768.
+    /// Maximum members in one gossip message, 64 to 32,768. Larger clusters are gossiped in parts.
     pub rows_max: u32,
 }
 
@@ -276,32 +290,34 @@ impl GossipSection {
     }
 }
 
-/// The engine.
+/// The LSM storage engine.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct StorageConfig {
-    /// A memtable of this size is flushed to a table.
+    /// Size at which a memtable is flushed to an SSTable.
     pub memtable_bytes: Size,
-    /// A memtable this old is flushed whatever its size.
+    /// Age at which a memtable is flushed regardless of its size.
     pub flush_age: Duration,
-    /// Bound of the block cache.
+    /// Maximum size of the block cache.
     pub cache_bytes: Size,
-    /// Bound of the indexes and filters kept in memory besides the cache.
+    /// Memory for SSTable indexes and Bloom filters, in addition to the block cache. Those that do
+    /// not fit are read through the cache.
     pub resident_bytes: Size,
-    /// How blocks of tables are written; old tables are read whatever it says.
+    /// Block compression for new SSTables: `none`, or `lz4` for blocks that shrink by at least an
+    /// eighth. Existing SSTables stay readable when this changes.
     pub compression: CompressionName,
-    /// A log segment of this size is closed and the next one begun.
+    /// Size at which a commit log segment is closed and a new one started.
     pub log_segment_bytes: Size,
-    /// How often writes at durability `periodic` are synced.
+    /// How often writes with `periodic` durability are synced to disk.
     pub periodic_sync: Duration,
-    /// Target size of a table below level 0.
+    /// Target size of SSTables in level 1 and deeper.
     pub table_bytes: Size,
-    /// How often everything is read again to find rot; 0: never.
+    /// How often all stored data is read to detect corruption. 0 disables scrubbing.
     pub scrub_interval: Duration,
-    /// How many bytes that reads in a second.
+    /// Bytes per second that scrubbing reads.
     pub scrub_rate: Size,
-    /// Room that is kept on the volume for deletes and merges, at most a sixteenth of it: below it new values are
-    /// stored by other nodes.
+    /// Disk space reserved for deletes and compaction, limited to a sixteenth of the volume. When
+    /// less is free, other nodes store new values instead.
     pub reserve: Size,
 }
 
@@ -343,17 +359,20 @@ impl StorageConfig {
     }
 }
 
-/// Copies and notes kept for owners that are down.
+/// Hinted handoff: fallback replicas and hints stored for owners that are down.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct HandoffConfig {
-    /// Bytes of stand-in copies that this node keeps for others; beyond that it refuses to stand in.
+    /// Maximum total size of the fallback replicas on this node. At the limit it stops acting as a
+    /// fallback node.
     pub standins_max_bytes: Size,
-    /// Bytes of hints; beyond that, further ones are dropped and counted.
+    /// Maximum total size of hints, which record that an owner missed a write. Further hints are
+    /// dropped and counted.
     pub hints_max_bytes: Size,
-    /// A hint this old is dropped.
+    /// Age at which a hint is dropped.
     pub hints_max_age: Duration,
-    /// How many bytes a second this node takes back from all others together.
+    /// Maximum bytes per second that this node receives through hinted handoff, from all peers
+    /// combined.
     pub rate: Size,
 }
 
@@ -387,12 +406,12 @@ impl HandoffConfig {
     }
 }
 
-/// Copies of partitions that move.
+/// Partition transfers during ring operations.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct MovesConfig {
-    /// How many bytes a second this node takes over, and gives, at most. Less while its clients wait longer
-    /// than they did lately, but never less than an eighth of it.
+    /// Maximum bytes per second that this node sends, and receives, in partition transfers. The
+    /// rate drops when client latency rises, but not below an eighth of this value.
     pub rate: Size,
 }
 
@@ -402,22 +421,25 @@ impl Default for MovesConfig {
     }
 }
 
-/// Comparing replicas and mending what differs.
+/// Anti-entropy repair with Merkle trees.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RepairConfig {
-    /// Whether this node keeps a hash tree of its data and compares it with others. Switched on again, the
-    /// tree is read from the data first.
+    /// Whether this node maintains a Merkle tree and takes part in anti-entropy. When re-enabled,
+    /// the tree is first rebuilt from the data.
     pub enabled: bool,
-    /// How often this node compares with each node that shares partitions with it.
+    /// How often this node compares Merkle trees with each node that shares partitions with it. If
+    /// they match, this takes one small request.
     pub interval: Duration,
-    /// Depth of the tree, 16 to 26: at most 8 bytes * 2^tree_bits in memory, of which a node takes the
-    /// share of the ring that it owns, and as much again for the copy that a flush stores.
+    /// Depth of the Merkle tree, 16 to 26. A full tree takes 8 * 2^tree_bits bytes of memory. A
+    /// node uses the fraction for its share of the ring, and as much again for the snapshot that a
+    /// flush stores.
     pub tree_bits: u8,
-    /// In how much time the whole tree is compared with the data; 0: only what is in doubt.
+    /// Period over which the whole Merkle tree is verified against the data. With 0, only the parts
+    /// that may be stale are verified.
     pub scrub_interval: Duration,
-    /// Whether this node has what it lost made anew by itself: copies on a volume that was put back, emptied
-    /// or left behind, and those of which a damaged table held a part. Else somebody posts a `rebuild`.
+    /// Whether this node automatically rebuilds replicas lost to a corrupted SSTable or to a
+    /// rolled-back, emptied or outdated volume. If false, run `kvasir ring apply rebuild`.
     pub rebuild: bool,
 }
 
@@ -433,18 +455,19 @@ impl Default for RepairConfig {
     }
 }
 
-/// When what was deleted gives its space back.
+/// Reclaiming the disk space of tombstones.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ReclaimConfig {
-    /// Shortest time between two generations. Data that is on its way for two of them is refused, and a
-    /// tombstone is erased three after all owners confirmed it. The same on all nodes.
+    /// Minimum duration of a generation, 1s to 1h. Data in transit for two generations is rejected,
+    /// and a tombstone is erased three generations after all owners confirm it. Must be the same on
+    /// all nodes.
     pub generation: Duration,
-    /// A tombstone younger than this stays.
+    /// Minimum age of a tombstone before it can be reclaimed.
     pub min_age: Duration,
-    /// Pause between two looks at all partitions that this node leads.
+    /// Pause between tombstone scans of the partitions that this node leads.
     pub pause: Duration,
-    /// How many bytes a second are read in search of tombstones; 0: tombstones stay for ever.
+    /// Bytes per second that the tombstone scan reads. With 0, tombstones are never reclaimed.
     pub rate: Size,
 }
 
@@ -459,13 +482,13 @@ impl Default for ReclaimConfig {
     }
 }
 
-/// How blocks of tables are written.
+/// SSTable block compression.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum CompressionName {
-    /// As they are.
+    /// No compression.
     None,
-    /// LZ4 where it saves at least an eighth.
+    /// LZ4, for blocks that shrink by at least an eighth.
     Lz4,
 }
 
@@ -487,17 +510,17 @@ impl From<CompressionName> for Compression {
     }
 }
 
-/// Threads that serve.
+/// Worker threads that serve requests.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct WorkersConfig {
-    /// How many; 0: one for each core.
+    /// Number of worker threads. 0 means one per core.
     pub count: u32,
-    /// A worker at which everything has waited longer than this for its turn, for a tenth of a second, takes
-    /// on no further requests of clients until it caught up.
+    /// Queueing delay at which a worker sheds load. If all its work waits longer than this for 100
+    /// ms, new client requests get 503 `overloaded` until it catches up.
     pub late_max: Duration,
-    /// While there is little to do, busy HTTP connections are served by as few workers as have room for them, which
-    /// takes less processor time.
+    /// Whether to migrate active HTTP connections to as few workers as possible under light load,
+    /// which saves CPU time.
     pub pack: bool,
 }
 
@@ -514,13 +537,13 @@ impl WorkersConfig {
     }
 }
 
-/// Logs, to standard error.
+/// Logging to standard error.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct LogConfig {
-    /// Their form.
+    /// Log format: `json`, `text`, or `auto` for text on a terminal and JSON otherwise.
     pub format: LogFormat,
-    /// What is logged, such as `info` or `info,kvasir::peer=debug`.
+    /// Log level filter, such as `info` or `info,kvasir::peer=debug`.
     pub filter: String,
 }
 
@@ -530,15 +553,15 @@ impl Default for LogConfig {
     }
 }
 
-/// Form of the logs.
+/// Log format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
     /// Text on a terminal, JSON elsewhere.
     Auto,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
-    /// Lines for people.
+    /// Human-readable lines.
     Text,
 }
 

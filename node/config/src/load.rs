@@ -103,10 +103,7 @@ fn read(path: &Path) -> Result<String, ConfigError> {
     let file = |why: String| ConfigError::File { path: path.display().to_string(), why };
     let about = std::fs::metadata(path).map_err(|e| file(e.to_string()))?;
     if about.len() > FILE_MAX_BYTES {
-        return Err(file(format!(
-            "{} bytes are no configuration; at most 1 MiB is read",
-            about.len()
-        )));
+        return Err(file(format!("the file has {} bytes; the limit is 1 MiB", about.len())));
     }
     std::fs::read_to_string(path).map_err(|e| file(e.to_string()))
 }

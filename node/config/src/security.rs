@@ -6,19 +6,22 @@ use std::path::PathBuf;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Encrypted connections.
+/// TLS certificates and the TLS level of each port. A `levels` file in `tls.dir` overrides the
+/// levels set here and is reloaded when it changes.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct TlsConfig {
-    /// Folder with `tls.crt`, `tls.key` and `ca.crt`, read again when they change; none: all connections are plain.
+    /// Directory containing `tls.crt`, `tls.key` and `ca.crt`, as created by `kvasir cert node`.
+    /// The files are reloaded when they change. If unset, all connections are plaintext.
     pub dir: Option<PathBuf>,
-    /// Connections between nodes.
+    /// TLS level between nodes: `off`, `prefer` (TLS, falling back to plaintext) or `require`
+    /// (mutual TLS).
     pub peers: TlsLevel,
-    /// The client API.
+    /// TLS level of the HTTP API: `off`, `prefer` (TLS or plaintext) or `require`.
     pub http: TlsLevel,
-    /// Probes, metrics, cluster administration.
+    /// TLS level of the admin API: `off`, `prefer` (TLS or plaintext) or `require`.
     pub admin: TlsLevel,
-    /// The port for Redis clients.
+    /// TLS level of the Redis interface: `off`, `prefer` (TLS or plaintext) or `require`.
     pub redis: TlsLevel,
 }
 
@@ -37,7 +40,7 @@ impl TlsConfig {
             redis: Option<TlsLevel>,
         }
         let levels: Option<Levels> = serde_yaml::from_str(text).map_err(|error| {
-            format!("{}: write lines such as `peers: require`", error.without_snippet())
+            format!("{}: expected lines such as `peers: require`", error.without_snippet())
         })?;
         let Some(levels) = levels else { return Ok(self.clone()) };
         Ok(Self {
@@ -50,16 +53,16 @@ impl TlsConfig {
     }
 }
 
-/// Which connections a port takes. A file `levels` in the folder of the certificates wins over the configuration.
+/// Which connections a port accepts. A `levels` file in `tls.dir` overrides the configuration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum TlsLevel {
-    /// Plain ones alone.
+    /// Plaintext only.
     Off,
-    /// Both. To other nodes it opens encrypted ones, and plain ones where that fails.
+    /// TLS and plaintext. Outgoing peer connections try TLS first and fall back to plaintext.
     #[default]
     Prefer,
-    /// Encrypted ones alone; other nodes show a certificate of the same cluster.
+    /// TLS only. Peers must present a certificate of the same cluster.
     Require,
 }
 
@@ -73,16 +76,18 @@ impl fmt::Display for TlsLevel {
     }
 }
 
-/// Who may do what on the ports for clients.
+/// Authentication and authorization.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct AccessConfig {
-    /// File with users, their tokens and rights, read again when it changes; none: every client may read and write.
+    /// File of users, token hashes and permissions, reloaded when it changes. If unset, every
+    /// client can read and write.
     pub file: Option<PathBuf>,
-    /// Whether tokens are taken on plain connections that come from other machines, where others can read them.
+    /// Whether to accept tokens over plaintext connections from other machines, where they can be
+    /// intercepted.
     pub allow_plain: bool,
-    /// Whether ports that only this machine reaches open their guarded routes without a token. Not behind a proxy on
-    /// this machine: all its callers would come from here.
+    /// Whether loopback listeners serve protected routes without the admin token. Set to false
+    /// behind a local proxy, whose clients would all appear to be local. Ignored with `access.file`.
     pub trust_loopback: bool,
 }
 

@@ -59,8 +59,8 @@ impl FromStr for Duration {
         };
         ms.map(Self::from_millis).ok_or_else(|| {
             format!(
-                "`{text}` is no duration: write a whole number and ms, s, m, h or d, as in 500ms; without a unit \
-                 it is seconds"
+                "`{text}` is not a duration: use a whole number with ms, s, m, h or d, as in \
+                 500ms; the default unit is seconds"
             )
         })
     }
@@ -73,7 +73,9 @@ impl FromStr for Size {
         let text = text.trim();
         let bare = text.parse::<u64>().ok();
         bare.or_else(|| parse(text, &SIZE_UNITS)).map(Self).ok_or_else(|| {
-            format!("`{text}` is no size: write a whole number and B, KiB, MiB or GiB, as in 4MiB")
+            format!(
+                "`{text}` is not a size: use a whole number with B, KiB, MiB or GiB, as in 4MiB"
+            )
         })
     }
 }

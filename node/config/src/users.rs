@@ -64,7 +64,7 @@ pub fn read_users(path: &Path) -> Result<String, ConfigError> {
     let wrong = wrong(path);
     let about = std::fs::metadata(path).map_err(|e| wrong(e.to_string()))?;
     if about.len() > FILE_MAX_BYTES {
-        return Err(wrong(format!("{} bytes are no access file: 4 MiB are read", about.len())));
+        return Err(wrong(format!("the file has {} bytes; the limit is 4 MiB", about.len())));
     }
     std::fs::read_to_string(path).map_err(|e| wrong(e.to_string()))
 }
@@ -106,7 +106,7 @@ fn rules(text: &str) -> Result<Rules, String> {
 /// probes, the operator and `kvasir status` do.
 fn nobody(written: WrittenUser) -> Result<User, String> {
     if !written.tokens.is_empty() || written.certificate {
-        let why = "is who shows nothing, and has neither tokens nor a certificate";
+        let why = "is reserved for unauthenticated clients and cannot have tokens or a certificate";
         return Err(format!("users.{ANONYMOUS}: {why}. try: another name"));
     }
     let cluster = written.cluster.or(Some(WrittenCluster::View));
@@ -117,13 +117,16 @@ fn user(name: String, written: WrittenUser) -> Result<User, String> {
     if !is_name(&name) {
         let name = name.escape_debug();
         return Err(format!(
-            "users.{name}: no user has such a name. try: 1 to 63 letters, digits, `-`, `_` and `.`"
+            "users.{name}: invalid user name. try: 1 to 63 letters, digits, `-`, `_` or `.`"
         ));
     }
     let mut tokens = Vec::new();
     for (number, text) in written.tokens.iter().enumerate() {
         tokens.push(SecretHash::read(text).map_err(|why| {
-            format!("users.{name}.tokens[{number}]: {why}. try: `sha256:` and the SHA-256 of the secret of the token")
+            format!(
+                "users.{name}.tokens[{number}]: {why}. try: `sha256:` followed by the SHA-256 of \
+                 the token's secret"
+            )
         })?);
     }
     let mut grants = Vec::new();
@@ -133,7 +136,8 @@ fn user(name: String, written: WrittenUser) -> Result<User, String> {
         if bucket.is_empty() || bucket.len() > 255 || inner.contains('*') {
             let at = format!("users.{name}.grants[{number}].bucket");
             return Err(format!(
-                "{at}: `{}` names no buckets. try: the name of one, or a beginning and `*`",
+                "{at}: `{}` is not a valid bucket pattern. try: a bucket name, or a prefix \
+                 followed by `*`",
                 bucket.escape_debug()
             ));
         }

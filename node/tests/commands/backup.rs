@@ -42,7 +42,7 @@ fn clients_and_backups_wait_for_a_restore_which_keeps_to_its_backup() {
         stuck_restore
         says abandoned kvasir backup abandon
         kvasir put orders new v
-        fails 'holds data' kvasir backup restore place
+        fails 'already contains data' kvasir backup restore place
         kvasir get orders new"#,
     );
 }
@@ -63,7 +63,7 @@ fn a_cluster_formed_for_a_restore_stays_closed_after_one_that_was_refused() {
 fn selections_are_named_and_values_keep_their_own_expiry() {
     with_cluster(
         "kvasir bucket set orders --ttl 1h
-        says '`ordres` holds no keys' kvasir backup create other --bucket ordres
+        says '`ordres` has no keys' kvasir backup create other --bucket ordres
         kvasir backup create other --bucket people
         kvasir backup create place --bucket orders
         fresh; kvasir bucket set orders --ttl 1h

@@ -119,7 +119,7 @@ fn an_import_ends_without_a_failed_write_though_a_node_is_killed() {
         .spawn()
         .unwrap();
     std::thread::sleep(Duration::from_millis(300));
-    dev.tell("kill 2", "node 2 is killed");
+    dev.tell("kill 2", "node 2 was killed");
     let done = import.wait_with_output().unwrap();
     let report: serde_json::Value = serde_json::from_slice(&done.stdout).unwrap();
     assert_eq!(done.status.code(), Some(0), "{report}");
@@ -181,10 +181,10 @@ fn a_kept_cluster_is_started_again_with_its_data() {
 fn links_break_and_heal_and_the_lesson_shows_what_follows() {
     let folder = tempfile::tempdir().unwrap();
     let mut dev = Dev::start(&folder.path().join("cluster"));
-    dev.tell("lesson siblings", "the network is cut: ");
+    dev.tell("lesson siblings", "the network is partitioned: ");
     dev.tell("", "300, 2 values: `milk, ");
     dev.tell("", "200: milk, bread, eggs");
-    dev.tell("partition 2 | 0,1", "the network is cut: 2 | 0,1");
+    dev.tell("partition 2 | 0,1", "the network is partitioned: 2 | 0,1");
     // Refused, on standard error; what was cut stays cut.
     writeln!(dev.console, "lesson siblings").unwrap();
     // Two of three are a quorum, one alone is none: it says so and stores nothing for good.
@@ -195,11 +195,11 @@ fn links_break_and_heal_and_the_lesson_shows_what_follows() {
     };
     assert_eq!(put(0, "majority", &dev), Some(0));
     assert_eq!(put(2, "minority", &dev), Some(4));
-    dev.tell("kill 1", "node 1 is killed");
+    dev.tell("kill 1", "node 1 was killed");
     dev.tell("start 1", "node 1 is ready");
     dev.tell("status", "partition: 2 | 0,1");
-    dev.tell("slow 2 50ms", "what node 2 sends to other nodes is 50 ms late");
-    dev.tell("heal", "the network is whole");
+    dev.tell("slow 2 50ms", "messages from node 2 to other nodes are delayed by 50 ms");
+    dev.tell("heal", "the network is healed");
     assert_eq!(put(2, "again", &dev), Some(0));
 }
 
@@ -214,7 +214,7 @@ fn one_of_two_data_centers_is_killed_and_the_other_goes_on() {
     };
     assert_eq!(put("before", "each_quorum", &dev).status.code(), Some(0));
     for node in [1, 3, 5] {
-        dev.tell(&format!("kill {node}"), &format!("node {node} is killed"));
+        dev.tell(&format!("kill {node}"), &format!("node {node} was killed"));
     }
     assert_eq!(put("local", "local_quorum", &dev).status.code(), Some(0));
     let each = put("each", "each_quorum", &dev);
@@ -239,7 +239,7 @@ fn a_node_joins_and_another_leaves_and_every_word_stays() {
     let file = words(folder.path(), 2_000);
     let import = kvasir(&["import", &file, "-w", "quorum", "--server", &dev.urls()]);
     assert_eq!(import.status.code(), Some(0));
-    dev.tell("add", "partition replicas move, about ");
+    dev.tell("add", "partition replicas, about ");
     dev.tell("", "is done; ");
     dev.tell("", "export KVASIR_ADMIN_URL=");
     assert_all(&dev.url(3), 2_000, 61);
@@ -264,7 +264,7 @@ fn a_node_joins_and_another_leaves_and_every_word_stays() {
         assert_eq!((&end["state"], &end["movesDone"]), (&"done".into(), &moves.into()), "{end}");
     }
     dev.tell("remove 0", "node 0 has stopped");
-    dev.tell("", "its folder is kept");
+    dev.tell("", "its directory is kept");
     assert!(!dev.listens(0) && keep.join("node-0/data").exists());
     for node in [1, 2, 3] {
         assert_all(&dev.url(node), 2_000, 61);

@@ -100,7 +100,7 @@ pub async fn write(
         let mut pieces =
             manifest.pieces.iter().filter(|piece| piece.bucket.as_ref() == Some(bucket));
         if pieces.all(|piece| piece.files.is_empty()) {
-            report.warn(format!("bucket `{bucket}` holds no keys: check its name"));
+            report.warn(format!("bucket `{bucket}` has no keys: check its name"));
         }
     }
     begun.forget_resumed(place).await?;
@@ -115,7 +115,7 @@ fn refuse_during_restore(cluster: &BucketList, only: &[String]) -> Result<(), Fa
         Some(lock) => Err(Failure::new(
             Exit::Unavailable,
             format!("no backup was made: {lock} is unfinished"),
-            "wait for it, resume it with `kvasir backup restore`, or give it up with `kvasir backup abandon`",
+            "wait for it, resume it with `kvasir backup restore`, or run `kvasir backup abandon`",
         )),
     }
 }
@@ -142,8 +142,8 @@ async fn copy(
     let BucketList { cluster, buckets, .. } = cluster_state(client).await?;
     if cluster.as_ref().zip(manifest.cluster.as_ref()).is_some_and(|(now, first)| now != first) {
         manifest.pieces.clear();
-        let why = "another cluster answers now than when the backup began";
-        return Err(Failure::error(why, "name the nodes of one cluster with --server"));
+        let why = "the servers now belong to a different cluster than when the backup began";
+        return Err(Failure::error(why, "pass only nodes of one cluster to --server"));
     }
     // A bucket that was declared meanwhile may have keys in the backup.
     manifest.settings.extend(buckets);
@@ -182,8 +182,8 @@ async fn prune(
         let unknown = all.good.iter().filter(|one| one.manifest.cluster.is_none()).count();
         if unknown > 0 {
             report.warn(format!(
-                "--keep spares backups that record no cluster ({unknown} here, from versions before 0.7): remove them \
-                 with `kvasir backup delete`"
+                "--keep skips backups that record no cluster ({unknown} here, from versions \
+                 before 0.7): remove them with `kvasir backup delete`"
             ));
         }
         for name in retention::expired(&all.good, made, keep as usize) {
@@ -322,7 +322,7 @@ impl Run<'_> {
                 (None, Some(_)) => continue,
                 (None, None) => {
                     return Err(unreadable(
-                        "a node says that something is unchanged which was never read",
+                        "the node returned `not modified` for an unconditional request",
                     ));
                 }
             };
@@ -376,9 +376,6 @@ impl Run<'_> {
 async fn packed(mut writer: Writer, keys: Vec<crate::pages::Listed>) -> Result<Writer, Failure> {
     let packed = tokio::task::spawn_blocking(move || writer.add(&keys).map(|()| writer)).await;
     packed.unwrap_or_else(|error| {
-        Err(Failure::error(
-            format!("keys cannot be packed: {error}"),
-            "start the same command again",
-        ))
+        Err(Failure::error(format!("keys cannot be compressed: {error}"), "run the command again"))
     })
 }

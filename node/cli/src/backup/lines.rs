@@ -39,7 +39,7 @@ impl Writer {
     pub fn add(&mut self, keys: &[Listed]) -> Result<(), Failure> {
         for listed in keys {
             let line = line::of(listed)?;
-            self.packed.write_all(&line).map_err(|error| broken("packed", &error))?;
+            self.packed.write_all(&line).map_err(|error| broken("compressed", &error))?;
             self.keys += 1;
             self.value_bytes += listed.bytes;
             self.line_bytes += line.len() as u64;
@@ -60,7 +60,7 @@ impl Writer {
     /// # Errors
     /// It cannot be packed.
     pub fn finish(self, name: String) -> Result<(Bytes, DataFile), Failure> {
-        let bytes = self.packed.finish().map_err(|error| broken("packed", &error))?;
+        let bytes = self.packed.finish().map_err(|error| broken("compressed", &error))?;
         let (keys, value_bytes) = (self.keys, self.value_bytes);
         let sha256 = sum(&bytes);
         let file = DataFile { name, keys, value_bytes, bytes: bytes.len() as u64, sha256 };
@@ -69,7 +69,7 @@ impl Writer {
 }
 
 fn broken(what: &str, error: &std::io::Error) -> Failure {
-    Failure::error(format!("keys cannot be {what}: {error}"), "start the same command again")
+    Failure::error(format!("keys cannot be {what}: {error}"), "run the command again")
 }
 
 /// A file as it was written.
@@ -77,7 +77,7 @@ fn broken(what: &str, error: &std::io::Error) -> Failure {
 /// # Errors
 /// It is not there, or not as it was written; the place cannot be read.
 pub async fn fetch(place: &Place, file: &DataFile) -> Result<Bytes, Failure> {
-    let next = "restore another backup: `kvasir backup verify` names the damaged files of each";
+    let next = "restore another backup; `kvasir backup verify` lists corrupted files";
     let Some(bytes) = place.get(&file.name).await? else {
         return Err(Failure::error(format!("{} is missing", file.name), next));
     };
@@ -86,8 +86,7 @@ pub async fn fetch(place: &Place, file: &DataFile) -> Result<Bytes, Failure> {
     match same.unwrap_or(false) {
         true => Ok(bytes),
         false => {
-            let why =
-                format!("{} is damaged: its bytes are not those that were written", file.name);
+            let why = format!("{} is corrupted: its checksum does not match", file.name);
             Err(Failure::error(why, next))
         }
     }
@@ -120,7 +119,7 @@ impl Reader {
             Err(error) => Err(error.to_string()),
         };
         pair.map(Some).map_err(|why| {
-            let message = format!("{} holds a line that is none of a backup: {why}", self.name);
+            let message = format!("{} contains an invalid line: {why}", self.name);
             Failure::error(message, "use the version of kvasir that wrote it, or a later one")
         })
     }

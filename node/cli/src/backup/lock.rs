@@ -35,7 +35,7 @@ pub fn successor(wanted: &RestoreLock, existing: &Restores) -> Result<RestoreLoc
         if !lock.may_replace(old) {
             return Err(Failure::error(
                 format!("nothing was restored: {old} is unfinished"),
-                "resume it with the command that began it, or give it up with `kvasir backup abandon`",
+                "run the original restore command to resume it, or run `kvasir backup abandon`",
             ));
         }
     }
@@ -117,7 +117,7 @@ pub async fn abandon(arguments: &Abandon) -> Result<Exit, Failure> {
     match arguments.target.output {
         Format::Json => output::say_json(&locks.values().collect::<Vec<_>>())?,
         Format::Table if lines.is_empty() => {
-            output::say("no restore is unfinished in the buckets that this user may read")?
+            output::say("no unfinished restore in the buckets that this user can read")?
         }
         Format::Table => output::say(&lines.join("\n"))?,
     }

@@ -194,7 +194,7 @@ pub fn writer_of(file: &str) -> Option<&str> {
 /// Why a manifest cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unusable {
-    #[error("is damaged: its checksum does not match")]
+    #[error("is corrupted: its checksum does not match")]
     Damaged,
     /// It may be a good backup for a later version or another user.
     #[error("is unreadable: {0}")]
@@ -225,7 +225,7 @@ pub fn unseal<T: DeserializeOwned>(text: &[u8]) -> Result<T, Unusable> {
     match format {
         FORMAT => serde_json::from_slice(line).map_err(unknown),
         _ => Err(Unusable::Unreadable(format!(
-            "it has format {format}, and this version of kvasir knows {FORMAT}"
+            "it has format {format}, and this version of kvasir supports format {FORMAT}"
         ))),
     }
 }
@@ -262,7 +262,7 @@ mod tests {
         for at in 0..text.len() - 1 {
             let mut flipped = text.clone();
             flipped[at] ^= 1;
-            assert!(read(&flipped).unwrap_err().contains("damaged"), "{at}");
+            assert!(read(&flipped).unwrap_err().contains("corrupted"), "{at}");
         }
         let later = Manifest { format: FORMAT + 1, ..manifest };
         assert!(read(&seal(&later)).unwrap_err().contains("has format 2"));

@@ -1,6 +1,7 @@
-//! `kvasir backup`: a cluster into files, and back into any other.
+//! `kvasir backup`: incremental backup of a cluster, and restore into any other.
 //!
-//! What a backup promises, and how to rehearse a restore, stands in docs/operate/backup.md. How it lies in its place: `manifest.rs`.
+//! See docs/operate/backup.md for the guarantees and how to test a restore, and `manifest.rs` for
+//! the file layout.
 
 mod begin;
 mod catalog;
@@ -31,24 +32,26 @@ use super::{Target, duration, now_ms, output};
 use destination::{Place, PlaceName};
 use manifest::{BACKUPS, UNFINISHED};
 
-const PLACES: &str = "A place is a folder, or s3://BUCKET/PREFIX on any storage that speaks S3. How to reach that comes from the
-environment, as for other tools of it: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN or AWS_PROFILE,
-AWS_REGION, AWS_ENDPOINT_URL, AWS_CA_BUNDLE, HTTPS_PROXY; and from ~/.aws/credentials and ~/.aws/config.";
+const PLACES: &str =
+    "A destination is a directory, or s3://BUCKET/PREFIX on any S3-compatible storage. S3 settings
+come from ~/.aws/credentials, ~/.aws/config and the standard variables: AWS_ACCESS_KEY_ID,
+AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN, AWS_PROFILE, AWS_REGION, AWS_ENDPOINT_URL,
+AWS_CA_BUNDLE and HTTPS_PROXY.";
 
 /// Backups of a cluster.
 #[derive(Debug, Clone, Subcommand)]
 pub enum BackupWord {
-    /// Write all keys of a cluster, or of some buckets, to a place
+    /// Back up a cluster or selected buckets
     Create(Create),
-    /// List the backups in a place
+    /// List the backups at a destination
     List(List),
-    /// Read every file of a backup, and say which are damaged
+    /// Check every file of a backup for corruption
     Verify(Verify),
-    /// Write the keys of a backup into a new cluster or an unused bucket
+    /// Restore a backup into a new cluster or an unused bucket
     Restore(Restore),
-    /// Give up an unfinished restore, and open its buckets to clients as they are
+    /// Abandon an unfinished restore and unlock its buckets
     Abandon(Abandon),
-    /// Remove backups and what no other one needs of them
+    /// Delete backups and the files that no other backup uses
     Delete(Delete),
 }
 
@@ -59,44 +62,47 @@ pub enum BackupWord {
   kvasir backup create s3://backups/shop --keep 14
   kvasir backup create /var/backups/orders --bucket orders
 
-Everything that a quorum acknowledged before the backup began is in it, unless it was replaced, deleted or over since;
-what is written meanwhile may be. Unchanged files of the previous backup are checked and reused, unless --full is given. A
-backup that was stopped or killed goes on where it was when the same command runs again within an hour, on any machine,
-and then counts from its first beginning; --restart begins anew.
+A backup contains every write that a quorum acknowledged before it began, unless the value has
+since been replaced, deleted or has expired. Writes made during the backup may be included.
+Unchanged files of the previous backup are verified and reused unless --full is given.
+
+An interrupted backup resumes if the same command runs again within an hour, on any machine, and
+keeps its original start time. Use --restart to start over.
 
 {PLACES}"))]
 pub struct Create {
-    /// Where to: a folder, or s3://BUCKET/PREFIX
+    /// Backup destination: a directory or s3://BUCKET/PREFIX
+    #[arg(value_name = "DESTINATION")]
     pub place: PlaceName,
-    /// Only this bucket; may be given several times
+    /// Include only this bucket; may be repeated
     #[arg(long = "bucket", value_name = "NAME", value_parser = bucket)]
     pub buckets: Vec<String>,
-    /// Afterwards remove all but the newest N backups of this cluster with this selection of buckets
+    /// Afterwards, keep only the newest N backups of this cluster and bucket selection
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub keep: Option<u32>,
-    /// Read everything from the cluster, and reuse no file of an earlier backup
+    /// Read all data instead of reusing files of earlier backups
     #[arg(long)]
     pub full: bool,
     /// Start over instead of resuming an interrupted backup
     #[arg(long)]
     pub restart: bool,
-    /// Name of this run: it goes on with what a run of the same name left, however long that takes, and with no other
+    /// Name of this run; resumes only an interrupted run of the same name, regardless of its age
     #[arg(long, value_name = "NAME")]
     pub run: Option<String>,
-    /// Into how many parts the ring is cut, a power of two: each has files of its own, and is read again only if something
-    /// in it has changed. Without it, by how much there is
+    /// Number of parts to split the ring into, a power of two. Each part has its own files and is
+    /// read again only if it has changed [default: based on data size]
     #[arg(long, value_name = "N", value_parser = parts)]
     pub parts: Option<u32>,
-    /// Parts of the ring that are read side by side
+    /// Number of parts to read in parallel
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub parallel: u32,
-    /// Also write the result to this file, as JSON, whatever becomes of it
+    /// Also write the result to this file as JSON, even on failure
     #[arg(long, value_name = "FILE")]
     pub report: Option<PathBuf>,
-    /// How long one request is tried for before the backup gives up
+    /// How long to retry each request
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
     pub timeout: Duration,
-    /// Servers and form of the result
+    /// Connection and output options
     #[command(flatten)]
     pub target: Target,
 }
@@ -105,24 +111,26 @@ pub struct Create {
 #[derive(Debug, Clone, Args)]
 #[command(after_help = PLACES)]
 pub struct List {
-    /// The place
+    /// Backup destination
     #[command(flatten)]
     pub storage: Storage,
-    /// How the result is written
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub output: Format,
 }
 
 /// Arguments of `kvasir backup verify`.
 #[derive(Debug, Clone, Args)]
-#[command(after_help = format!("Exit code 0: every file is there, as it was written, and can be read to its end.\n\n{PLACES}"))]
+#[command(after_help = format!("Exit code 0 means that every file exists, matches its checksum and is fully readable.
+
+{PLACES}"))]
 pub struct Verify {
-    /// The place
+    /// Backup destination
     #[command(flatten)]
     pub storage: Storage,
-    /// The backup, as `kvasir backup list` names it; without it, all of them
+    /// Backup name from `kvasir backup list` [default: all backups]
     pub name: Option<String>,
-    /// How the result is written
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub output: Format,
 }
@@ -134,31 +142,35 @@ pub struct Verify {
   kvasir backup restore /var/backups/kvasir 2026-12-23T04-30-00.512Z-7f3a
   kvasir backup restore /var/backups/kvasir --bucket orders --as orders-of-yesterday
 
-The cluster may have any number of nodes, partitions and copies. Values come back with their types and the time of their
-end, concurrent ones beside each other, and buckets with their settings. All files are checked first. Where there is data
-already nothing is restored, since keys that were deleted after the backup would return. A restore that was stopped or
-killed resumes with the same backup when the same command runs again, on any machine. Until it has finished or is
-abandoned (`kvasir backup abandon`), clients of its buckets get a retryable error and no backup of them starts.
+The target cluster may have any number of nodes, partitions and replicas. Content types, expiry
+times, siblings and bucket settings are restored. All files are verified first. The target must
+be empty, because keys deleted after the backup would otherwise reappear.
+
+An interrupted restore resumes from the same backup when the same command runs again, on any
+machine. Until it finishes or is abandoned (`kvasir backup abandon`), requests to its buckets
+get a retryable error and the buckets cannot be backed up.
 
 {PLACES}"))]
 pub struct Restore {
-    /// The place
+    /// Backup destination: a directory or s3://BUCKET/PREFIX
+    #[arg(value_name = "DESTINATION")]
     pub place: PlaceName,
-    /// The backup, as `kvasir backup list` names it; without it, the newest that covers all buckets, or those of --bucket
+    /// Backup name from `kvasir backup list` [default: the newest that covers all buckets, or those
+    /// given with --bucket]
     pub name: Option<String>,
-    /// Only this bucket; may be given several times
+    /// Include only this bucket; may be repeated
     #[arg(long = "bucket", value_name = "NAME", value_parser = bucket)]
     pub buckets: Vec<String>,
-    /// Restore the one bucket under this name
+    /// Restore the bucket under this name; requires exactly one --bucket
     #[arg(long = "as", value_name = "NAME", requires = "buckets", value_parser = bucket)]
     pub renamed: Option<String>,
-    /// Also write the result to this file, as JSON, whatever becomes of it
+    /// Also write the result to this file as JSON, even on failure
     #[arg(long, value_name = "FILE")]
     pub report: Option<PathBuf>,
-    /// How long one request is tried for before the restore gives up
+    /// How long to retry each request
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
     pub timeout: Duration,
-    /// Servers and form of the result
+    /// Connection and output options
     #[command(flatten)]
     pub target: Target,
 }
@@ -167,10 +179,10 @@ pub struct Restore {
 #[derive(Debug, Clone, Args)]
 #[command(after_help = PLACES)]
 pub struct Delete {
-    /// The place
+    /// Backup destination
     #[command(flatten)]
     pub storage: Storage,
-    /// The backups, as `kvasir backup list` names them
+    /// Backup names from `kvasir backup list`
     #[arg(required = true)]
     pub names: Vec<String>,
 }
@@ -178,26 +190,27 @@ pub struct Delete {
 /// Arguments of `kvasir backup abandon`.
 #[derive(Debug, Clone, Args)]
 #[command(
-    after_help = "No key is deleted: what was restored so far stays. A restore command that is still running fails."
+    after_help = "Keys restored so far are kept. A restore command that is still running fails."
 )]
 pub struct Abandon {
-    /// Only the restore into this bucket; without it, all unfinished restores
+    /// Abandon only the restore into this bucket [default: all unfinished restores]
     #[arg(long, value_name = "NAME", value_parser = bucket)]
     pub bucket: Option<String>,
-    /// How long one request is tried for
+    /// How long to retry each request
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
     pub timeout: Duration,
-    /// Servers and form of the result
+    /// Connection and output options
     #[command(flatten)]
     pub target: Target,
 }
 
-/// The place of a command that needs no cluster.
+/// Destination options of the commands that need no cluster.
 #[derive(Debug, Clone, Args)]
 pub struct Storage {
-    /// A folder, or s3://BUCKET/PREFIX
+    /// Backup destination: a directory or s3://BUCKET/PREFIX
+    #[arg(value_name = "DESTINATION")]
     pub place: PlaceName,
-    /// How long one request to S3 is tried for
+    /// How long to retry each S3 request
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
     pub timeout: Duration,
 }
@@ -218,7 +231,7 @@ fn parts(number: &str) -> Result<u32, String> {
 fn bucket(name: &str) -> Result<String, String> {
     match kvasir_core::ring::BucketName::new(name.as_bytes()) {
         Some(_) => Ok(name.to_owned()),
-        None => Err("a bucket has a name of 1 to 255 bytes".to_owned()),
+        None => Err("a bucket name must be 1 to 255 bytes long".to_owned()),
     }
 }
 
@@ -231,8 +244,8 @@ pub async fn run(word: &BackupWord) -> Result<Exit, Failure> {
         BackupWord::Restore(arguments)
             if arguments.renamed.is_some() && arguments.buckets.len() > 1 =>
         {
-            let message = "--as names one bucket, and --bucket several";
-            Err(Failure::usage(message, "restore them one after the other"))
+            let message = "--as requires exactly one --bucket";
+            Err(Failure::usage(message, "restore one bucket at a time"))
         }
         BackupWord::Restore(arguments) => restore::restore(arguments).await,
         BackupWord::Abandon(arguments) => lock::abandon(arguments).await,
@@ -294,8 +307,8 @@ async fn cluster_state(client: &Client) -> Result<BucketList, Failure> {
     }
     serde_json::from_slice(&reply.body).map_err(|error| {
         Failure::error(
-            format!("the answer of {} cannot be read: {error}", reply.server),
-            "check that it is a client port, and that `kvasir version` fits the nodes",
+            format!("invalid response from {}: {error}", reply.server),
+            "check that this is a client port and that `kvasir version` matches the nodes",
         )
     })
 }

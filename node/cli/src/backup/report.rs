@@ -132,7 +132,7 @@ impl Report {
         std::fs::write(path, text).map_err(|error| {
             Failure::error(
                 format!("the report cannot be written to {}: {error}", path.display()),
-                "name another file by --report",
+                "pass another file to --report",
             )
         })
     }
@@ -150,7 +150,7 @@ impl Report {
         }
         let reused = match self.reused_bytes.unwrap_or(0) {
             0 => String::new(),
-            bytes => format!(", {} of them as they were", output::bytes(bytes)),
+            bytes => format!(" ({} reused)", output::bytes(bytes)),
         };
         let removed = match self.removed.as_deref().unwrap_or_default() {
             [] => String::new(),
@@ -204,9 +204,7 @@ mod tests {
         );
         let again =
             Report { reused_bytes: Some(512), removed: Some(vec!["M".into()]), ..report.clone() };
-        assert!(
-            again.sentence().contains("1.0 KiB, 512 B of them as they were, in 1.0 s; removed M")
-        );
+        assert!(again.sentence().contains("1.0 KiB (512 B reused), in 1.0 s; removed M"));
         let restored = Report { action: "restore", ..report };
         assert_eq!(restored.sentence(), "restored N: 12,345 keys, 2.0 KiB of values, in 1.0 s");
     }

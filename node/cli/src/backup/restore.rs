@@ -113,8 +113,8 @@ impl Run<'_> {
         let only = &manifest.only;
         if let Some(other) = buckets.iter().find(|name| !only.is_empty() && !only.contains(name)) {
             let message =
-                format!("backup {name} has no bucket `{other}`: it holds {}", selection(only));
-            return Err(Failure::usage(message, "name one of these by --bucket"));
+                format!("backup {name} has no bucket `{other}`: it contains {}", selection(only));
+            return Err(Failure::usage(message, "pass one of these to --bucket"));
         }
         if !buckets.is_empty() {
             report.buckets.clone_from(buckets);
@@ -184,15 +184,15 @@ impl Run<'_> {
             let (what, next) = match wanted.bucket {
                 Some(bucket) => (
                     format!("bucket `{bucket}`"),
-                    "--bucket NAME --as OTHER restores into another one",
+                    "or into another bucket with --bucket NAME --as OTHER",
                 ),
                 None => (
                     "the cluster".to_owned(),
-                    "--bucket NAME restores one that is not used here yet",
+                    "or restore a single unused bucket with --bucket NAME",
                 ),
             };
-            let why = "and keys that were deleted since the backup would return";
-            let message = format!("nothing was restored: {what} holds data, {why}");
+            let why = "and keys deleted since the backup would reappear";
+            let message = format!("nothing was restored: {what} already contains data, {why}");
             return Err(Failure::error(message, format!("restore into a new cluster; {next}")));
         }
         Ok(())
@@ -204,7 +204,7 @@ impl Run<'_> {
         if let Some(why) = checked.damaged.values().next() {
             return Err(Failure::error(
                 format!("nothing was restored: {why}"),
-                "restore another backup: `kvasir backup verify` says which are whole",
+                "restore another backup; `kvasir backup verify` shows which are intact",
             ));
         }
         let mut empty = report.buckets.clone();
@@ -225,7 +225,7 @@ impl Run<'_> {
                     format!("check the name; its buckets include [{}]", held.join(", ")),
                 ));
             }
-            report.warn(format!("the backup has no keys of bucket `{name}`"));
+            report.warn(format!("the backup has no keys in bucket `{name}`"));
         }
         Ok(())
     }
@@ -235,9 +235,9 @@ impl Run<'_> {
         let here = cluster_state(self.client).await?;
         if here.defaults.mode != manifest.defaults.mode {
             return Err(Failure::error(
-                "buckets without settings of their own resolve concurrent writes in another way here than where the \
-                 backup was made",
-                "form the cluster with the defaults that the other one had",
+                "the default conflict resolution mode of this cluster differs from that of the \
+                 backup",
+                "form the cluster with the same bucket defaults as the original",
             ));
         }
         let mut undeclared = Vec::new();
@@ -248,7 +248,9 @@ impl Run<'_> {
                 Some(held) if held.mode == settings.mode => {}
                 Some(_) => {
                     return Err(Failure::error(
-                        format!("bucket `{bucket}` has another mode here than in the backup"),
+                        format!(
+                            "the mode of bucket `{bucket}` differs from its mode in the backup"
+                        ),
                         "restore it into a bucket that has no settings yet: --bucket NAME --as OTHER",
                     ));
                 }
@@ -283,9 +285,12 @@ impl Run<'_> {
         }
         let mut failure = reply.failure();
         failure.message =
-            format!("the settings of bucket `{bucket}` were not taken: {}", failure.message);
+            format!("the settings of bucket `{bucket}` were rejected: {}", failure.message);
         if failure.exit == Exit::Error && reply.status == 422 {
-            failure.next = "give it settings that fit this cluster by `kvasir bucket set`: then they stay as they are".into();
+            failure.next =
+                "declare the bucket first with `kvasir bucket set`; the restore keeps existing \
+                 settings"
+                    .into();
         }
         Err(failure)
     }

@@ -6,7 +6,7 @@ use super::manifest::{BACKUPS, Named, selection};
 use super::report::Report;
 use crate::failure::{Exit, Failure};
 
-const LIST: &str = "`kvasir backup list PLACE` names those that are there";
+const LIST: &str = "`kvasir backup list DESTINATION` shows the available backups";
 
 /// The backup of this name.
 pub async fn named(place: &Place, name: &str) -> Result<Named, Failure> {
@@ -38,8 +38,8 @@ pub async fn newest(
         && catalog.good.iter().all(|one| one.manifest.only == last.manifest.only);
     let Some(chosen) = catalog.good.iter().rfind(covers).or(uniform.then_some(last)) else {
         let wanted = if buckets.is_empty() { selection(buckets) } else { buckets.join(", ") };
-        let message = format!("no backup in this place covers {wanted}");
-        return Err(Failure::new(Exit::NotFound, message, format!("name a backup: {LIST}")));
+        let message = format!("no backup at this destination covers {wanted}");
+        return Err(Failure::new(Exit::NotFound, message, format!("specify a backup: {LIST}")));
     };
     // A restored cluster has a new id and usually its old name: that is no surprise.
     let mut clusters = catalog.good.iter().filter_map(|one| one.manifest.cluster.as_ref());
@@ -47,7 +47,7 @@ pub async fn newest(
         && let Some(other) = clusters.find(|other| other.name != own.name)
     {
         report.warn(format!(
-            "the newest backup is of cluster {own}; this place also holds backups of {other}"
+            "the newest backup is of cluster {own}; this destination also has backups of {other}"
         ));
     }
     Ok(chosen.clone())
@@ -56,12 +56,12 @@ pub async fn newest(
 pub fn unknown_name(name: &str) -> Failure {
     Failure::new(
         Exit::NotFound,
-        format!("there is no complete backup `{name}` in this place"),
+        format!("there is no complete backup `{name}` at this destination"),
         LIST,
     )
 }
 
 pub fn no_backup() -> Failure {
-    let next = "check the place; `kvasir backup create PLACE` makes a backup";
-    Failure::new(Exit::NotFound, "there is no complete backup in this place", next)
+    let next = "check the destination, or create a backup with `kvasir backup create DESTINATION`";
+    Failure::new(Exit::NotFound, "there is no complete backup at this destination", next)
 }

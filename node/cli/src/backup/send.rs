@@ -142,7 +142,7 @@ impl Sender<'_> {
             }
             let told: Vec<Told> = serde_json::from_slice(&reply.body).unwrap_or_default();
             if told.len() != items.len() {
-                let why = "a node answered a batch with something else than its results";
+                let why = "a node returned an invalid response to a batch";
                 return Err(Failure::error(why, "use the version of kvasir that the nodes run"));
             }
             let mut last = None;
@@ -158,7 +158,8 @@ impl Sender<'_> {
             if !passing || Instant::now() + PAUSE >= until {
                 let exit = if passing { Exit::Unavailable } else { Exit::Error };
                 let next = told.hint.unwrap_or_else(|| "see `kvasir status`".to_owned());
-                let message = format!("a key was not taken: {} ({})", told.detail, told.status);
+                let message =
+                    format!("a key could not be restored: {} ({})", told.detail, told.status);
                 let next = next.trim_end_matches('.');
                 let resume = if passing { "; the same command resumes the restore" } else { "" };
                 return Err(Failure::new(exit, message, format!("{next}{resume}")));

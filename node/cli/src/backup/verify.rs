@@ -56,8 +56,9 @@ pub async fn verify(arguments: &Verify) -> Result<Exit, Failure> {
     match damaged {
         0 => Ok(Exit::Ok),
         _ => Err(Failure::error(
-            format!("{damaged} of {} backups are damaged", verdicts.len()),
-            "make a new one with `kvasir backup create`, which reuses no damaged file; then `kvasir backup delete` these",
+            format!("{damaged} of {} backups are corrupted", verdicts.len()),
+            "run `kvasir backup create`, which never reuses a corrupted file, then remove these \
+             with `kvasir backup delete`",
         )),
     }
 }
@@ -75,10 +76,7 @@ fn verdict(Named { name, manifest }: &Named, wrong: &BTreeMap<String, String>) -
 fn sentence(verdict: &Verdict) -> String {
     let Verdict { backup, keys, files, damaged } = verdict;
     match &damaged[..] {
-        [] => format!(
-            "{backup}: {} keys in {files} files, all as they were written",
-            output::grouped(*keys)
-        ),
+        [] => format!("{backup}: {} keys in {files} files, all intact", output::grouped(*keys)),
         damaged => format!("{backup}: DAMAGED\n  {}", damaged.join("\n  ")),
     }
 }
@@ -105,7 +103,7 @@ pub async fn check(place: &Place, files: Vec<&DataFile>) -> Result<Checked, Fail
             Err(failure) => drop(checked.damaged.insert(file.name.clone(), failure.message)),
         }
         done += 1;
-        let text = || format!("{done} of {total} files are checked");
+        let text = || format!("{done} of {total} files checked");
         progress.show(done as f64 / total as f64, started.elapsed(), text);
     }
     progress.end();
@@ -124,7 +122,9 @@ async fn read(place: &Place, file: &DataFile) -> Result<BTreeSet<Bytes>, Failure
         }
         match count == keys {
             true => Ok(buckets),
-            false => Err(Failure::error(format!("{name} holds {count} keys, not {keys}"), "")),
+            false => {
+                Err(Failure::error(format!("{name} contains {count} keys, expected {keys}"), ""))
+            }
         }
     });
     read.await.unwrap_or_else(|error| Err(Failure::error(error.to_string(), "")))

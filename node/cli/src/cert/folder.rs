@@ -26,7 +26,7 @@ impl Folder<'_> {
         self.make()?;
         for name in ["ca.key", "ca.crt"] {
             if self.0.join(name).symlink_metadata().is_ok() {
-                return Err(self.taken(name, "a CA is never written over"));
+                return Err(self.taken(name, "a CA is never overwritten"));
             }
         }
         self.write("ca.key", &pem.key, SECRET, false)?;
@@ -44,13 +44,15 @@ impl Folder<'_> {
     pub fn write_issued(&self, issued: &Issued, trusted: &str) -> Result<Certificate, Failure> {
         let certificate = first(&issued.certificate)?;
         if self.0.join("ca.key").symlink_metadata().is_ok() {
-            return Err(self.taken("ca.key", "no node and no user should have the key of the CA"));
+            return Err(
+                self.taken("ca.key", "the CA key must not be distributed to nodes or users")
+            );
         }
         let earlier = self.read("tls.crt").and_then(|text| first(&text)).ok();
         let earlier = earlier.filter(|earlier| earlier.uris == certificate.uris);
         for name in ["tls.crt", "tls.key"] {
             if earlier.is_none() && self.0.join(name).symlink_metadata().is_ok() {
-                return Err(self.taken(name, "it belongs to somebody else"));
+                return Err(self.taken(name, "it belongs to another subject"));
             }
         }
         let writes_trusted = self.needs_trusted(trusted, earlier.as_ref())?;
@@ -71,14 +73,14 @@ impl Folder<'_> {
             return Ok(true);
         }
         let foreign =
-            || self.taken("ca.crt", "it holds other CAs; append the new one to it yourself");
+            || self.taken("ca.crt", "it contains other CAs; append the new CA to it manually");
         let there = Certificate::all_from_pem(&self.read("ca.crt")?).map_err(|_| foreign())?;
         let wanted = Certificate::all_from_pem(trusted).map_err(refused)?;
         let has_others = there.iter().any(|one| !wanted.contains(one));
         if wanted.iter().all(|one| there.contains(one)) {
             if has_others {
                 eprintln!(
-                    "warning: {}/ca.crt also trusts other CAs, and is left as it is",
+                    "warning: {}/ca.crt also contains other CAs and was left unchanged",
                     self.0.display()
                 );
             }
@@ -98,7 +100,7 @@ impl Folder<'_> {
         read_pem(&path).map_err(|error| {
             Failure::error(
                 format!("{} cannot be read: {error}", path.display()),
-                "name the folder of a CA by --ca-dir; `kvasir cert ca --out DIR` makes one",
+                "pass the CA's directory to --ca-dir; `kvasir cert ca --out DIR` creates one",
             )
         })
     }
@@ -120,7 +122,7 @@ impl Folder<'_> {
         match write() {
             Ok(_) => Ok(()),
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-                Err(self.taken(name, "a CA is never written over"))
+                Err(self.taken(name, "a CA is never overwritten"))
             }
             Err(error) => Err(unwritable(&path, &error)),
         }
@@ -128,8 +130,8 @@ impl Folder<'_> {
 
     fn taken(&self, name: &str, why: &str) -> Failure {
         Failure::usage(
-            format!("{} is there already: {why}", self.0.join(name).display()),
-            "name another folder by --out",
+            format!("{} already exists: {why}", self.0.join(name).display()),
+            "pass another directory to --out",
         )
     }
 }
@@ -143,7 +145,7 @@ fn first(pem: &str) -> Result<Certificate, Failure> {
 fn unwritable(path: &Path, error: &std::io::Error) -> Failure {
     Failure::error(
         format!("{} cannot be written: {error}", path.display()),
-        "name a folder that can be written by --out",
+        "pass a writable directory to --out",
     )
 }
 

@@ -1,4 +1,4 @@
-//! `kvasir cert`: a CA of one's own, certificates for nodes and users, and what a certificate says.
+//! `kvasir cert`: creates a private CA, and issues and inspects certificates.
 
 mod folder;
 mod show;
@@ -18,16 +18,16 @@ const CA_DAYS: u32 = 3_650;
 /// How long what it issues lives unless it is told, in days.
 const ISSUED_DAYS: u32 = 90;
 
-/// What to do about certificates.
+/// Subcommands of `kvasir cert`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum CertWord {
-    /// Make a CA: who vouches for the nodes and users of a cluster
+    /// Create a certificate authority (CA) for a cluster
     Ca(Ca),
-    /// Issue a certificate for a node, in a folder that `tls.dir` of its configuration may name
+    /// Issue a node certificate into a directory for use as `tls.dir`
     Node(Node),
-    /// Issue a certificate for a user, by which nodes know who asks
+    /// Issue a client certificate that authenticates a user
     Client(User),
-    /// Whom a certificate is for, who issued it, and until when it is valid
+    /// Show a certificate's subject, issuer and validity
     Show(show::Show),
 }
 
@@ -37,30 +37,30 @@ pub enum CertWord {
   kvasir cert ca --out ca
   kvasir cert ca --out ca --cluster shop/demo
 
-Writes ca.crt, which everybody may have, and ca.key, which can issue certificates for any node and user:
-keep it away from the nodes. What is there already is never written over.")]
+Writes ca.crt, which is public, and ca.key, which can issue certificates for any node or user.
+Do not copy ca.key to the nodes. Existing files are never overwritten.")]
 pub struct Ca {
-    /// Folder for ca.crt and ca.key; made where there is none
+    /// Output directory for ca.crt and ca.key; created if missing
     #[arg(long, value_name = "DIR")]
     pub out: PathBuf,
-    /// Cluster whose nodes it vouches for, as NAME or NAMESPACE/NAME
+    /// Cluster that the CA is for, as NAME or NAMESPACE/NAME
     #[arg(long, value_name = "NAME", default_value = "kvasir", value_parser = cluster)]
     pub cluster: Cluster,
-    /// Days until it expires
+    /// Validity period in days
     #[arg(long, value_name = "DAYS", default_value_t = CA_DAYS, value_parser = days())]
     pub days: u32,
 }
 
-/// Who issues, for how long, and where to.
+/// Options for issuing a certificate.
 #[derive(Debug, Clone, Args)]
 pub struct Issue {
-    /// Folder with the ca.crt and ca.key of the CA
+    /// Directory containing the CA's ca.crt and ca.key
     #[arg(long, value_name = "DIR")]
     pub ca_dir: PathBuf,
-    /// Folder for tls.crt, tls.key and ca.crt; made where there is none
+    /// Output directory for tls.crt, tls.key and ca.crt; created if missing
     #[arg(long, value_name = "DIR")]
     pub out: PathBuf,
-    /// Days until it expires
+    /// Validity period in days
     #[arg(long, value_name = "DAYS", default_value_t = ISSUED_DAYS, value_parser = days())]
     pub days: u32,
 }
@@ -70,16 +70,17 @@ pub struct Issue {
 #[command(after_help = "Examples:
   kvasir cert node --ca-dir ca --out node1 --name node1.example.org --name 10.0.0.7
 
-The same command once more renews the certificate; the node reads it within seconds, without a restart.
-localhost, 127.0.0.1 and ::1 are always among the names.")]
+Run the same command again to renew the certificate. The node reloads it within seconds, without
+a restart. The certificate always includes localhost, 127.0.0.1 and ::1.")]
 pub struct Node {
-    /// Who issues it, and where to
+    /// Issuer and output directory
     #[command(flatten)]
     pub issue: Issue,
-    /// DNS names and IP addresses at which clients reach the node; *.example.org stands for all of a domain
+    /// DNS names and IP addresses that clients use for the node; wildcards such as *.example.org
+    /// are allowed
     #[arg(long = "name", value_name = "NAME_OR_IP", required = true, num_args = 1.., value_delimiter = ',')]
     pub names: Vec<String>,
-    /// Cluster that the node belongs to, as NAME or NAMESPACE/NAME; without it, the one of the CA
+    /// Cluster of the node, as NAME or NAMESPACE/NAME [default: the CA's cluster]
     #[arg(long, value_name = "NAME", value_parser = cluster)]
     pub cluster: Option<Cluster>,
 }
@@ -91,10 +92,10 @@ pub struct Node {
   kvasir get default cart/42 --server https://node1.example.org:8098 \\
     --ca shop/ca.crt --cert shop/tls.crt --key shop/tls.key")]
 pub struct User {
-    /// Who issues it, and where to
+    /// Issuer and output directory
     #[command(flatten)]
     pub issue: Issue,
-    /// Name by which nodes know the user
+    /// User name, as in the access file
     #[arg(long, value_name = "NAME")]
     pub user: String,
 }
@@ -122,7 +123,7 @@ fn make(arguments: &Ca) -> Result<Exit, Failure> {
     let authority = Authority::create(cluster, SystemTime::now(), *days * DAYS).map_err(refused)?;
     Folder(out).write_authority(authority.pem())?;
     say(&format!(
-        "{0}/ca.crt and {0}/ca.key: a CA for {cluster}, until {1}",
+        "{0}/ca.crt and {0}/ca.key: a CA for {cluster}, valid until {1}",
         out.display(),
         date(authority.certificate().not_after)
     ))?;
@@ -133,7 +134,10 @@ fn issue_node(arguments: &Node) -> Result<Exit, Failure> {
     let (authority, trusted) = Folder(&arguments.issue.ca_dir).read_authority()?;
     let cluster = arguments.cluster.clone().or_else(|| authority.certificate().cluster());
     let cluster = cluster.ok_or_else(|| {
-        Failure::usage("the CA names no cluster", "say which one the node is of: --cluster NAME")
+        Failure::usage(
+            "the CA certificate has no cluster name",
+            "specify the node's cluster with --cluster NAME",
+        )
     })?;
     let holder = Holder::node(&cluster, &arguments.names).map_err(refused)?;
     issue(&arguments.issue, (&authority, &trusted), &holder, &format!("a node of {cluster}"))
@@ -156,7 +160,7 @@ fn issue(
     let issued = authority.issue(holder, SystemTime::now(), wanted.days * DAYS).map_err(refused)?;
     let written = Folder(&wanted.out).write_issued(&issued, trusted)?;
     say(&format!(
-        "{}: tls.crt, tls.key and ca.crt for {whom}, until {}",
+        "{}: tls.crt, tls.key and ca.crt for {whom}, valid until {}",
         wanted.out.display(),
         date(written.not_after)
     ))?;

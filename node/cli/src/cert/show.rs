@@ -26,16 +26,16 @@ const PORT: u16 = 8098;
   kvasir cert show ca/ca.crt -o json
   kvasir cert show node1.example.org:8098
 
-A server is asked for its certificate and for nothing else. Exit code 1: one is not valid now, or the key
-beside it belongs to another certificate.")]
+For a server, only the certificate is fetched; no request is sent. Exits with 1 if a certificate
+is not currently valid or does not match the key stored next to it.")]
 pub struct Show {
-    /// A PEM file, a folder with ca.crt or tls.crt, or a server
+    /// A PEM file, a directory containing ca.crt or tls.crt, or a server address
     #[arg(value_name = "FILE|DIR|HOST:PORT")]
     pub what: String,
-    /// How the result is written
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub output: Format,
-    /// Longest time for a server to answer: 500ms, 5s, 1m
+    /// Connection timeout, such as 500ms, 5s or 1m
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = crate::duration)]
     pub timeout: Duration,
 }
@@ -87,8 +87,8 @@ fn of_folder(folder: &Path, now: SystemTime) -> Result<Vec<Row>, Failure> {
     if rows.is_empty() {
         return Err(Failure::new(
             Exit::NotFound,
-            format!("{} holds neither tls.crt nor ca.crt", folder.display()),
-            "name the file itself",
+            format!("{} contains neither tls.crt nor ca.crt", folder.display()),
+            "specify the certificate file",
         ));
     }
     Ok(rows)
@@ -96,7 +96,10 @@ fn of_folder(folder: &Path, now: SystemTime) -> Result<Vec<Row>, Failure> {
 
 fn of_file(file: &Path, now: SystemTime) -> Result<Vec<Row>, Failure> {
     let unreadable = |file: &Path, error: std::io::Error| {
-        Failure::error(format!("{} cannot be read: {error}", file.display()), "name another file")
+        Failure::error(
+            format!("{} cannot be read: {error}", file.display()),
+            "check the path and its permissions",
+        )
     };
     let text = read_pem(file).map_err(|error| unreadable(file, error))?;
     let of_this = |mut failure: Failure| {
@@ -132,7 +135,7 @@ fn of_file(file: &Path, now: SystemTime) -> Result<Vec<Row>, Failure> {
 async fn of_server(arguments: &Show, now: SystemTime) -> Result<Vec<Row>, Failure> {
     let what = &arguments.what;
     let neither = || {
-        let message = format!("`{what}` is no file, no folder and no server");
+        let message = format!("`{what}` is not a file, directory or server address");
         Failure::usage(message, "kvasir cert show tls.crt, or kvasir cert show HOST:PORT")
     };
     if !what.contains(':') || PathBuf::from(what).is_absolute() {
@@ -143,7 +146,7 @@ async fn of_server(arguments: &Show, now: SystemTime) -> Result<Vec<Row>, Failur
     let shown = shown.map_err(|broken| {
         Failure::new(
             Exit::Unavailable,
-            format!("{} shows no certificate: {broken}", server.authority()),
+            format!("{} presented no certificate: {broken}", server.authority()),
             "check host and port, and whether the node has `tls.dir` set",
         )
     })?;
@@ -180,20 +183,20 @@ fn drawn(row: &Row) -> String {
     let until = match row.days_left {
         ..0 => format!("EXPIRED since {}", &row.not_after[..10]),
         left if row.valid => format!("until {}, {left} days left", &row.not_after[..10]),
-        _ => format!("NOT YET: from {} on", row.not_before),
+        _ => format!("NOT YET VALID: starts {}", row.not_before),
     };
     let key = match row.key_matches {
-        Some(true) => "the one beside it belongs to it",
-        Some(false) => "NOT THE ONE beside it, which belongs to another certificate",
-        None => "none beside it",
+        Some(true) => "matches the certificate",
+        Some(false) => "DOES NOT MATCH the certificate",
+        None => "not found",
     };
     let what = if row.is_ca { " (a CA)" } else { "" };
     let lines = [
         format!("{}{what}", row.source),
-        format!("  for        {}", row.subject),
+        format!("  subject    {}", row.subject),
         format!("  names      {}", listed(&row.names)),
-        format!("  known as   {}", listed(&row.uris)),
-        format!("  issued by  {}", row.issuer),
+        format!("  URIs       {}", listed(&row.uris)),
+        format!("  issuer     {}", row.issuer),
         format!("  valid      {until}"),
         format!("  key        {key}"),
     ];

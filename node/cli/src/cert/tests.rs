@@ -62,9 +62,9 @@ fn what_is_there_of_somebody_else_stays() {
     let shop = "client --ca-dir DIR/ca --out DIR/shop --user shop";
     assert_eq!(cert(dir, shop), Ok(Exit::Ok));
     for (line, why) in [
-        (ca, "never written over"),
-        (&shop.replace("user shop", "user other"), "somebody else"),
-        (&shop.replace("DIR/shop", "DIR/ca"), "the key of the CA"),
+        (ca, "never overwritten"),
+        (&shop.replace("user shop", "user other"), "another subject"),
+        (&shop.replace("DIR/shop", "DIR/ca"), "the CA key"),
     ] {
         let failure = cert(dir, line).unwrap_err();
         assert!(failure.message.contains(why) && failure.next.contains("--out"), "{failure}");
@@ -75,7 +75,7 @@ fn what_is_there_of_somebody_else_stays() {
     assert!(nowhere.next.contains("kvasir cert ca"), "{nowhere}");
     assert!(!dir.join("n").exists());
     let word = cert(dir, "show word").unwrap_err();
-    assert!(word.message.contains("no file, no folder and no server"), "{word}");
+    assert!(word.message.contains("not a file, directory or server address"), "{word}");
 }
 
 #[test]

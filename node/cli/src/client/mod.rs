@@ -1,4 +1,4 @@
-//! An HTTP client over several servers that can each do the same.
+//! An HTTP client with retries and failover across equivalent servers.
 //!
 //! One request is tried on one server after another until one answers for good, the tries or the
 //! deadline are used up. What may be tried again follows from what is known of the try before:
@@ -105,7 +105,7 @@ impl Reply {
     pub fn failure(&self) -> Failure {
         let mut failure = Failure::answered(&self.server, self.status, &self.body);
         if self.unknown {
-            failure.message += "; an earlier try was sent and not answered, so it may be stored";
+            failure.message += "; an earlier attempt got no response, so the write may be stored";
         }
         failure
     }
@@ -219,8 +219,8 @@ impl Client {
         for slot in self.slots.iter_mut().filter(|slot| slot.server.tls) {
             let Some(tls) = &tls else {
                 return Err(Failure::usage(
-                    format!("nothing says which CA to trust for {}", slot.server),
-                    "name the ca.crt of the cluster: --ca FILE, or KVASIR_CA",
+                    format!("no CA is configured to verify {}", slot.server),
+                    "specify the cluster's ca.crt with --ca FILE or KVASIR_CA",
                 ));
             };
             slot.connections = connections(&slot.server, Some(tls.clone()));
@@ -381,17 +381,17 @@ impl Client {
             reply.unknown = story.unknown;
             return Ok(reply);
         }
-        let mut message = format!("no server answered: {}", story.troubles.join("; "));
+        let mut message = format!("no server responded: {}", story.troubles.join("; "));
         if ask.method != Method::GET {
             message += match story.unknown {
-                true => "; something was sent, so the change may be stored",
-                false => "; nothing was sent, so nothing is changed",
+                true => "; the request was sent, so the change may be stored",
+                false => "; nothing was sent, so nothing was changed",
             };
         }
         let next = match &story.distrust.1 {
             Some((server, distrust)) => way_out(server, distrust),
             None => format!(
-                "start a cluster with `kvasir dev`, or name servers that run with {} HOST:PORT",
+                "start a cluster with `kvasir dev`, or specify running servers with {} HOST:PORT",
                 self.option
             ),
         };
@@ -470,26 +470,30 @@ impl Story {
 /// What to do where the two sides do not trust or understand each other.
 fn way_out(server: &str, distrust: &Distrust) -> String {
     match distrust {
-        Distrust::UnknownCa => format!(
-            "name the CA of this cluster by --ca; `kvasir cert show {server}` says who issued the certificate"
-        ),
-        Distrust::Expired => {
-            "issue a new certificate with `kvasir cert node`; the node reads it by itself".to_owned()
+        Distrust::UnknownCa => {
+            format!("pass the cluster's CA to --ca; `kvasir cert show {server}` shows the issuer")
         }
-        Distrust::NotYetValid => "set the clocks of both machines".to_owned(),
+        Distrust::Expired => {
+            "issue a new certificate with `kvasir cert node`; the node reloads it automatically"
+                .to_owned()
+        }
+        Distrust::NotYetValid => "check the clocks of both machines".to_owned(),
         Distrust::WrongName { .. } => {
-            "ask it by a name of its certificate, or say by --server-name which one it must bear"
+            "connect using a name in the certificate, or set the expected name with --server-name"
                 .to_owned()
         }
         Distrust::PlainOnly => format!(
-            "ask it as http://{server} where nobody can read along, or give the node certificates (`tls.dir`)"
+            "use http://{server} on a trusted network, or enable TLS on the node (`tls.dir`)"
         ),
-        Distrust::TlsOnly => format!("ask it as https://{server}, with the CA of the cluster: --ca FILE"),
+        Distrust::TlsOnly => {
+            format!("use https://{server} and pass the cluster's CA with --ca FILE")
+        }
         Distrust::CertificateWanted | Distrust::CertificateRefused(_) => {
-            "show one that the CA of the cluster issued: --cert FILE --key FILE; `kvasir cert client` makes it"
+            "present a certificate from the cluster's CA with --cert FILE --key FILE; `kvasir \
+             cert client` issues one"
                 .to_owned()
         }
-        Distrust::Other(_) => format!("see what it shows: `kvasir cert show {server}`"),
+        Distrust::Other(_) => format!("inspect the certificate: `kvasir cert show {server}`"),
     }
 }
 

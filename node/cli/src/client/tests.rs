@@ -232,7 +232,7 @@ fn when_nobody_is_there_the_error_says_that_nothing_changed() {
         let client = client(vec![nobody(), nobody()], 2);
         let failure = client.ask(&put(Repeat::Always)).await.unwrap_err();
         assert_eq!(failure.exit, Exit::Unavailable);
-        assert!(failure.message.contains("nothing is changed"), "{failure}");
+        assert!(failure.message.contains("nothing was changed"), "{failure}");
         assert!(failure.next.contains("kvasir dev"), "{failure}");
     });
 }

@@ -26,26 +26,26 @@ use crate::sanitize;
   kvasir ring apply replace 0b3f6c1e --by 7c1d66f0 --no-wait
   kvasir ring apply rebuild 0b3f6c1e
 
-The plan is shown first, as by `kvasir ring plan`, and nothing is done before you say yes. One change
-moves data at a time; while it runs the next is refused, but for a replace or a rebuild. Ctrl-C ends the
-watching, not the change.
+Shows the plan, like `kvasir ring plan`, and asks for confirmation. Only one operation moves
+data at a time; while it runs, others are rejected, except replace and rebuild. Ctrl-C stops
+waiting but does not cancel the operation.
 
-Exit code 0: it is done (with --no-wait: it is posted). 1: it was refused, failed, taken back or not wanted.
-4: it is not over after --wait, or no node answers; it goes on by itself.")]
+Exit codes: 0 finished (with --no-wait: submitted); 1 rejected, failed, cancelled or not
+confirmed; 4 unfinished after --wait, or no node responded (the operation continues).")]
 pub struct ApplyArguments {
-    /// What is done
+    /// The operation
     #[command(flatten)]
     pub change: Change,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long, short)]
     pub yes: bool,
-    /// Name of the change, for `cancel`; the same name again is the same change
+    /// Operation id, used by `cancel`; repeating an id refers to the same operation
     #[arg(long, value_name = "ID")]
     pub id: Option<String>,
-    /// How it is watched
+    /// Wait options
     #[command(flatten)]
     pub watching: Watching,
-    /// Admin servers and form of the result
+    /// Connection and output options
     #[command(flatten)]
     pub admin: AdminTarget,
 }
@@ -56,27 +56,27 @@ pub struct ApplyArguments {
   kvasir ring cancel
   kvasir ring cancel join-7c1d66f0-1796058000
 
-Replicas whose new holder answers reads already go on to it; the others stay where they are. Then the
-change is over. One that has ended is not taken back: apply the opposite.")]
+Replicas whose new owner already serves reads finish moving; the others stay where they are. A
+finished operation cannot be cancelled: apply the opposite one.")]
 pub struct CancelArguments {
-    /// Name of the change [default: the one that runs]
+    /// Operation id [default: the running operation]
     #[arg(value_name = "ID")]
     pub id: Option<String>,
-    /// How it is watched
+    /// Wait options
     #[command(flatten)]
     pub watching: Watching,
-    /// Admin servers and form of the result
+    /// Connection and output options
     #[command(flatten)]
     pub admin: AdminTarget,
 }
 
-/// How long a change is watched.
+/// How long to wait for an operation.
 #[derive(Debug, Clone, Args)]
 pub struct Watching {
-    /// Do not watch it
+    /// Return without waiting for the operation to finish
     #[arg(long, conflicts_with = "wait")]
     pub no_wait: bool,
-    /// Longest time to watch it: 30s, 5m, 2h
+    /// Maximum time to wait, such as 30s, 5m or 2h
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = crate::duration)]
     pub wait: Duration,
 }
@@ -96,7 +96,10 @@ pub async fn apply(arguments: &ApplyArguments) -> Result<Exit, Failure> {
     let text = match (sanitize::copy(&plan), sanitize::copy(&status)) {
         (Ok(plan), Ok(status)) => drawn(&plan, &status, change.rate),
         (Err(error), _) | (_, Err(error)) => {
-            return Err(Failure::error(format!("no JSON form: {error}"), "report it"));
+            return Err(Failure::error(
+                format!("the request cannot be encoded as JSON: {error}"),
+                "report this as a bug",
+            ));
         }
     };
     match arguments.admin.target.output {
@@ -147,12 +150,15 @@ fn only_one(status: &Status) -> Result<String, Failure> {
         [running] => Ok(running.request.id.clone()),
         [] => Err(Failure::new(
             Exit::NotFound,
-            "no change of the ring is running",
-            "`kvasir ring status` shows those that ran",
+            "no ring operation is running",
+            "`kvasir ring status` lists finished operations",
         )),
         several => {
             let ids: Vec<&str> = several.iter().map(|one| one.request.id.as_str()).collect();
-            Err(Failure::usage(format!("{} changes run", several.len()), ids.join(" or ")))
+            Err(Failure::usage(
+                format!("{} operations are running; specify one", several.len()),
+                ids.join(" or "),
+            ))
         }
     }
 }
@@ -173,8 +179,8 @@ async fn watched(
         ended = ended => ended,
         _ = tokio::signal::ctrl_c() => Err(Failure::new(
             Exit::Unavailable,
-            format!("the change goes on: operation {id}"),
-            format!("`kvasir ring status` shows it, `kvasir ring cancel {id}` takes it back"),
+            format!("operation {id} is still running"),
+            format!("check it with `kvasir ring status`, or cancel it with `kvasir ring cancel {id}`"),
         )),
     }
 }
@@ -190,12 +196,12 @@ fn say(admin: &AdminTarget, status: &OperationStatus) -> Result<(), Failure> {
 fn agreed(risk: RiskLevel) -> Result<bool, Failure> {
     if !std::io::stdin().is_terminal() {
         return Err(Failure::usage(
-            "nobody is there to be asked, and nothing was changed",
-            "add --yes if this is what you want",
+            "confirmation requires a terminal; nothing was changed",
+            "add --yes to skip the confirmation",
         ));
     }
     let careful = if risk == RiskLevel::High { "the risk is HIGH. " } else { "" };
-    eprint!("\n{careful}carry this out? [y/N] ");
+    eprint!("\n{careful}apply this plan? [y/N] ");
     let mut line = String::new();
     let read = std::io::stdin().lock().read_line(&mut line);
     Ok(read.is_ok() && matches!(line.trim().to_ascii_lowercase().as_str(), "y" | "yes"))

@@ -31,13 +31,14 @@ const POLL: Duration = Duration::from_millis(200);
   kvasir init --name prod --nodes 5 --admin node1.example.org
   kvasir init --replicas dc1=3 --replicas dc2=2
 
-Start the nodes first, each with some of the others in node.seeds. All that are up become members. The name and the number
-of replicas cannot be changed later. Running it again changes nothing. With an access file it needs `cluster: operate`.")]
+Start the nodes first, each with some of the others in node.seeds. All nodes that are up become
+members. The name and replication factor cannot be changed later. The command is idempotent.
+With an access file it requires `cluster: operate`.")]
 pub struct Init {
     /// Name of the cluster [default: kvasir]
     #[arg(long)]
     pub name: Option<String>,
-    /// Replicas of every key in each data center, or in the named one; may be repeated [default: 3]
+    /// Replication factor of every data center, or of the named one; may be repeated [default: 3]
     #[arg(long, value_name = "[DC=]N", value_delimiter = ',', value_parser = replicas)]
     pub replicas: Vec<(Option<String>, u32)>,
     /// Wait until this many nodes are up
@@ -49,7 +50,7 @@ pub struct Init {
     /// How long to wait for the nodes
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration)]
     pub wait: Duration,
-    /// Servers and form of the result
+    /// Connection and output options
     #[command(flatten)]
     pub admin: AdminTarget,
 }
@@ -83,7 +84,7 @@ pub async fn init(arguments: &Init) -> Result<Exit, Failure> {
     let done = if forming.posted {
         "the cluster is formed"
     } else {
-        "the cluster was formed before; nothing changed"
+        "the cluster was already formed; nothing changed"
     };
     match arguments.admin.target.output {
         Format::Json => output::say_json(&status)?,
@@ -108,7 +109,7 @@ impl Forming<'_> {
         let starting = || {
             Failure::new(
                 Exit::Unavailable,
-                "the cluster is formed, but not all nodes serve yet",
+                "the cluster is formed, but not all nodes are serving yet",
                 "kvasir status",
             )
         };
@@ -126,7 +127,7 @@ impl Forming<'_> {
             return Err(Failure::new(
                 Exit::Unavailable,
                 "more nodes may appear",
-                "say how many there are with --nodes",
+                "set the expected number of nodes with --nodes",
             ));
         }
         let body = serde_json::to_vec(&request).expect("plain data always has a JSON form").into();
@@ -178,7 +179,7 @@ impl Init {
                 return Err(Failure::new(
                     Exit::Unavailable,
                     message,
-                    format!("{SEEDS}; or keep fewer with --replicas N"),
+                    format!("{SEEDS}; or lower the replication factor with --replicas N"),
                 ));
             }
         }
@@ -199,16 +200,16 @@ impl Init {
         } else if !self.replicas.is_empty()
             && self.replication(cluster.replication.keys()) != cluster.replication
         {
-            format!("keeps the replicas {:?}", cluster.replication)
+            format!("has replication factors {:?}", cluster.replication)
         } else if self.nodes.is_some_and(|nodes| nodes > cluster.members as usize) {
             format!("has {} members", cluster.members)
         } else if self.await_restore && cluster.restores.is_empty() {
-            "awaits no restore".to_owned()
+            "is not waiting for a restore".to_owned()
         } else {
             return Ok(());
         };
         let next =
             "`kvasir ring apply join` adds nodes; a new cluster needs empty data directories";
-        Err(Failure::error(format!("the cluster is formed already, and {differs}"), next))
+        Err(Failure::error(format!("the cluster is already formed and {differs}"), next))
     }
 }

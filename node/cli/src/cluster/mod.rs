@@ -1,7 +1,7 @@
-//! `kvasir status`, `ring` and `where`: what the nodes say about themselves, as tables.
+//! `kvasir status`, `ring` and `where`: cluster inspection through the admin API.
 //!
-//! The node judges (is the data safe, who owns what); these commands only ask and draw. With
-//! `-o json` the answer of the node is passed on.
+//! The node determines data safety and ownership; these commands only render its response. With
+//! `-o json` the response is passed through.
 
 pub mod apply;
 pub mod init;
@@ -36,12 +36,12 @@ use view::RingView;
   kvasir status
   kvasir status --admin http://10.0.0.7:9098 -o json
 
-The first line answers: is my data safe now? SAFE and DEGRADED end with exit code 0, UNAVAILABLE,
-MISSING and NOT FORMED with 4.
+The first line reports data safety. SAFE and DEGRADED exit with 0; UNAVAILABLE, MISSING and NOT
+FORMED exit with 4.
 
 ST: first letter U up, S suspected, D down, ? unknown; second letter M member, - not a member.")]
 pub struct StatusArguments {
-    /// Admin servers and form of the result
+    /// Connection and output options
     #[command(flatten)]
     pub admin: AdminTarget,
 }
@@ -60,10 +60,10 @@ pub struct StatusArguments {
   kvasir ring simulate --nodes 3..100"
 )]
 pub struct RingArguments {
-    /// What else about the ring
+    /// The subcommand
     #[command(subcommand)]
     pub word: Option<RingWord>,
-    /// Admin servers and form of the result
+    /// Connection and output options
     #[command(flatten)]
     pub admin: AdminTarget,
     /// List every partition with its owners
@@ -71,18 +71,18 @@ pub struct RingArguments {
     pub partitions: bool,
 }
 
-/// Further words about the ring.
+/// Subcommands of `kvasir ring`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum RingWord {
-    /// What a change of the cluster would move; nothing is changed
+    /// Show what an operation would move, without changing anything
     Plan(plan::PlanArguments),
-    /// Carry a change out: show what it moves, ask, post it, and watch it to its end
+    /// Plan an operation, confirm it, start it and wait for it to finish
     Apply(apply::ApplyArguments),
-    /// Take a running change back, as far as data does not depend on it yet
+    /// Cancel a running operation
     Cancel(apply::CancelArguments),
-    /// Changes that run and that ran: what moved from whom to whom, and how much
+    /// Show running and finished operations and the data they moved
     Status(running::RunningArguments),
-    /// How a cluster of some shape balances and moves as it grows and shrinks; needs no cluster
+    /// Simulate balance and data movement as a cluster grows and shrinks (offline)
     Simulate(Simulate),
 }
 
@@ -92,14 +92,14 @@ pub enum RingWord {
   kvasir where default cart/42
   kvasir where default cart/42 -o json
 
-Every owner is asked alone and nothing is repaired: equal digests are equal sets. Replica reads need
-the bearer token (--token-file) where the admin port does not listen on loopback.")]
+Reads each owner separately, without read repair. Equal digests mean equal records. Admin ports
+on non-loopback addresses require a bearer token (--token-file).")]
 pub struct WhereArguments {
     /// Name of the bucket
     pub bucket: String,
     /// The key
     pub key: String,
-    /// Admin servers and form of the result
+    /// Connection and output options
     #[command(flatten)]
     pub admin: AdminTarget,
 }
@@ -157,8 +157,8 @@ pub async fn locate(arguments: &WhereArguments) -> Result<Exit, Failure> {
             .collect();
         return Err(Failure::new(
             Exit::Unavailable,
-            format!("no node told what it holds: {}", reasons.join("; ")),
-            "check the admin ports with `kvasir status`; off loopback --token-file is needed",
+            format!("no replica could be read: {}", reasons.join("; ")),
+            "check the admin ports with `kvasir status`; non-loopback ports require --token-file",
         ));
     };
     let owners = view.owners(first.partition.index);
@@ -223,7 +223,7 @@ pub(super) async fn ask<T: DeserializeOwned>(client: &Client, target: &str) -> R
         if problem.is_some_and(|problem| problem.code == code::NOT_FORMED) {
             return Err(Failure::new(
                 Exit::Unavailable,
-                format!("{} belongs to no cluster yet", reply.server),
+                format!("{} is not part of a cluster yet", reply.server),
                 "form one with `kvasir init`, or use `kvasir dev`",
             ));
         }
@@ -231,8 +231,8 @@ pub(super) async fn ask<T: DeserializeOwned>(client: &Client, target: &str) -> R
     }
     client.read(&reply).map_err(|error| {
         Failure::error(
-            format!("the answer of {} to {target} cannot be read: {error}", reply.server),
-            "check that it is an admin port, and that `kvasir version` fits the nodes",
+            format!("invalid response from {} to {target}: {error}", reply.server),
+            "check that this is an admin port and that `kvasir version` matches the nodes",
         )
     })
 }

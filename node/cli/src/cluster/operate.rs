@@ -90,8 +90,11 @@ pub async fn watch(
             let why = if trouble.is_empty() { String::new() } else { format!(": {trouble}") };
             return Err(Failure::new(
                 Exit::Unavailable,
-                format!("operation {id} is not over after {} s{why}", patience.as_secs()),
-                format!("it goes on by itself: `kvasir ring status`, or `kvasir ring cancel {id}`"),
+                format!("operation {id} has not finished after {} s{why}", patience.as_secs()),
+                format!(
+                    "it continues in the background; use `kvasir ring status` or `kvasir ring \
+                     cancel {id}`"
+                ),
             ));
         }
         tokio::time::sleep(LOOK).await;
@@ -114,7 +117,10 @@ pub(super) async fn asked<B: Serialize, T: DeserializeOwned>(
     if let Some(body) = body {
         headers.push(("content-type", "application/json".to_owned()));
         bytes = Bytes::from(serde_json::to_vec(body).map_err(|error| {
-            Failure::error(format!("the request has no JSON form: {error}"), "name other nodes")
+            Failure::error(
+                format!("the request cannot be encoded as JSON: {error}"),
+                "report this as a bug",
+            )
         })?);
     }
     let reply =
@@ -124,8 +130,8 @@ pub(super) async fn asked<B: Serialize, T: DeserializeOwned>(
     }
     client.read(&reply).map_err(|error| {
         Failure::error(
-            format!("the answer of {} cannot be read: {error}", reply.server),
-            "check that `kvasir version` fits the nodes",
+            format!("invalid response from {}: {error}", reply.server),
+            "check that `kvasir version` matches the nodes",
         )
     })
 }

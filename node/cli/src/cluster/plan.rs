@@ -27,17 +27,16 @@ use crate::output::{self, Format, age, bytes, grouped, table};
   kvasir ring plan rebuild 0b3f6c1e
   kvasir ring plan rebalance -o json
 
-Nodes are named by their id or the first characters of it (`kvasir status` shows them). Sizes are
-estimated: every partition replica counts as the mean of those on the node that answers. The time is
-that of the node that has most to send or receive, at --rate; the nodes move more slowly where
-requests need them.
+Specify a node by its id or a unique prefix of it (see `kvasir status`). Sizes are estimated
+from the mean partition size on the responding node. The time estimate is for the busiest node
+at --rate; transfers slow down under client load.
 
--o json is the answer of the node, with `estimatedSeconds` beside it.")]
+-o json prints the node's response with `estimatedSeconds` added.")]
 pub struct PlanArguments {
-    /// What would be done
+    /// The operation
     #[command(flatten)]
     pub change: Change,
-    /// Admin servers and form of the result
+    /// Connection and output options
     #[command(flatten)]
     pub admin: AdminTarget,
 }
@@ -45,16 +44,16 @@ pub struct PlanArguments {
 /// A change of the ring, as it is written on the command line.
 #[derive(Debug, Clone, Args)]
 pub struct Change {
-    /// What is done
+    /// Type of operation
     #[arg(value_enum)]
     pub kind: Kind,
-    /// The node that joins, leaves, is drained, replaced or rebuilt
+    /// Node to join, remove, drain, replace or rebuild
     #[arg(value_name = "NODE", required_if_eq_any([("kind", "join"), ("kind", "leave"), ("kind", "drain"), ("kind", "replace"), ("kind", "rebuild")]))]
     pub node: Option<String>,
-    /// replace: the node that comes instead
+    /// Replacement node (replace only)
     #[arg(long, value_name = "NODE", required_if_eq("kind", "replace"))]
     pub by: Option<String>,
-    /// Mebibytes that a node sends or receives in a second, for the estimated time
+    /// Transfer rate per node in MiB/s, used only for the time estimate
     #[arg(long, value_name = "MIB", default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub rate: u64,
 }
@@ -62,19 +61,19 @@ pub struct Change {
 /// What can be planned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Kind {
-    /// A node takes its share
+    /// Add a node and move its share of the data to it
     Join,
-    /// A node gives all that it owns to the others and goes
+    /// Move all data off a node and remove it from the cluster
     Leave,
-    /// A node gives all that it owns to the others and stays
+    /// Move all data off a node but keep it as a member
     Drain,
-    /// A node takes the place of another, which goes
+    /// Replace a node with another
     Replace,
-    /// A node's own copies are made anew on it from the others: those that it says it lost
+    /// Rebuild the replicas that a node reports as lost from the other owners
     Rebuild,
-    /// Every node gets its share
+    /// Redistribute partitions so that every node has its share
     Rebalance,
-    /// Every partition is cut in two, so that more nodes can share them evenly; no data moves
+    /// Split every partition in two so that more nodes can share them evenly; no data moves
     Double,
 }
 
@@ -131,13 +130,16 @@ pub(super) fn request(
         Kind::Replace => (OperationKind::Replace, by, node),
         Kind::Rebuild => (OperationKind::Rebuild, node, None),
         Kind::Rebalance | Kind::Double if node.is_some() => {
-            return Err(Failure::usage("this is about all nodes", "name none"));
+            return Err(Failure::usage(
+                "this operation applies to all nodes",
+                "omit the NODE argument",
+            ));
         }
         Kind::Rebalance => (OperationKind::Rebalance, None, None),
         Kind::Double => (OperationKind::Double, None, None),
     };
     if by.is_some() && kind != OperationKind::Replace {
-        return Err(Failure::usage("--by goes with replace only", "leave it out"));
+        return Err(Failure::usage("--by is only valid with replace", "omit --by"));
     }
     let (machine, rebalance, also) = (None, None, BTreeSet::new());
     Ok(OperationRequest { id, kind, node, replaces, machine, rebalance, also })
@@ -158,7 +160,7 @@ fn find(name: &str, nodes: &[NodeId]) -> Result<NodeId, Failure> {
         },
         _ => Err(Failure::usage(
             format!("{} nodes have an id that begins with `{name}`", found.len()),
-            "give more characters of it",
+            "use a longer prefix",
         )),
     }
 }
@@ -184,7 +186,7 @@ fn draw(plan: &OperationPlan, machines: &BTreeMap<NodeId, String>, rate: u64) ->
             let giver = from.filter(|from| *from != to).map_or("-".to_owned(), short);
             vec![giver, short(to), grouped(replicas), bytes(size)]
         });
-        parts.push(table(&["GIVES", "GETS", "REPLICAS", "BYTES"], &[2, 3], rows.collect()));
+        parts.push(table(&["FROM", "TO", "REPLICAS", "BYTES"], &[2, 3], rows.collect()));
         let rows = plan.nodes.iter().map(|node| {
             vec![
                 short(node.node),
@@ -208,8 +210,8 @@ fn summary(plan: &OperationPlan, rate: u64) -> String {
         return format!("{what}: nothing to move (epoch {})", plan.base_epoch);
     }
     let done = match plan.request.kind {
-        OperationKind::Rebuild => "are made anew",
-        _ => "move",
+        OperationKind::Rebuild => "to rebuild",
+        _ => "to move",
     };
     format!(
         "{what}: {} partition replicas {done}, about {}, about {} at {rate} MiB/s per node (epoch {})",
@@ -224,25 +226,23 @@ fn summary(plan: &OperationPlan, rate: u64) -> String {
 fn stakes(plan: &OperationPlan) -> String {
     let level = match plan.risk.level {
         RiskLevel::None => "none, nothing moves",
-        RiskLevel::Low => "low, copies and failure domains stay as they are",
+        RiskLevel::Low => "low, replica counts and failure domains are unchanged",
         RiskLevel::Reduced => {
-            "reduced, some partition has fewer copies or failure domains than wished"
+            "reduced, some partitions have fewer replicas or failure domains than desired"
         }
-        RiskLevel::High => "high, some partition loses its quorum with one more machine",
+        RiskLevel::High => {
+            "high, one more machine failure would leave a partition without a quorum"
+        }
     };
     let mut lines = vec![format!("risk: {level}")];
     lines.extend(plan.risk.reasons.iter().map(|reason| format!("  {reason}")));
     let machines = plan.risk.machines.iter().flat_map(|machines| {
-        [
-            ("as it is", &machines.before),
-            ("while it runs", &machines.during),
-            ("afterwards", &machines.after),
-        ]
+        [("before", &machines.before), ("during", &machines.during), ("after", &machines.after)]
     });
     let rows: Vec<Vec<String>> =
         machines.filter_map(|(when, fewest)| Some(fewest_row(when, fewest.as_ref()?))).collect();
     if !rows.is_empty() {
-        let titles = ["MACHINES THAT COST A QUORUM", "FEWEST", "FOR EXAMPLE", "PARTITION"];
+        let titles = ["MACHINE FAILURES TO LOSE QUORUM", "FEWEST", "FOR EXAMPLE", "PARTITION"];
         lines.push(table(&titles, &[1], rows));
     }
     lines.join("\n")
@@ -292,18 +292,18 @@ mod tests {
         let machines = [(node(1), "m1".to_owned()), (node(3), "m3".to_owned())].into();
         let text = draw(&plan(), &machines, 50);
         let expected = "\
-join 03030303: 2 partition replicas move, about 200.0 MiB, about 4 s at 50 MiB/s per node (epoch 7)
+join 03030303: 2 partition replicas to move, about 200.0 MiB, about 4 s at 50 MiB/s per node (epoch 7)
 
-GIVES     GETS      REPLICAS      BYTES
+FROM      TO        REPLICAS      BYTES
 01010101  03030303         2  200.0 MiB
 
 NODE      MACHINE  REPLICAS  AFTERWARDS         IN        OUT
 01010101  m1             16          14        0 B  200.0 MiB
 03030303  m3              0           2  200.0 MiB        0 B
 
-risk: low, copies and failure domains stay as they are
-MACHINES THAT COST A QUORUM  FEWEST  FOR EXAMPLE  PARTITION
-as it is                          2  m1, m2       4/0";
+risk: low, replica counts and failure domains are unchanged
+MACHINE FAILURES TO LOSE QUORUM  FEWEST  FOR EXAMPLE  PARTITION
+before                                2  m1, m2       4/0";
         assert_eq!(text, expected);
     }
 
@@ -323,15 +323,15 @@ as it is                          2  m1, m2       4/0";
         .unwrap();
         let text = draw(&rebuild, &[(node(3), "m3".to_owned())].into(), 50);
         let expected = "\
-rebuild 03030303: 1 partition replicas are made anew, about 1.0 MiB, about 20 ms at 50 MiB/s per node (epoch 7)
+rebuild 03030303: 1 partition replicas to rebuild, about 1.0 MiB, about 20 ms at 50 MiB/s per node (epoch 7)
 
-GIVES  GETS      REPLICAS    BYTES
--      03030303         1  1.0 MiB
+FROM  TO        REPLICAS    BYTES
+-     03030303         1  1.0 MiB
 
 NODE      MACHINE  REPLICAS  AFTERWARDS       IN  OUT
 03030303  m3             12          12  1.0 MiB  0 B
 
-risk: reduced, some partition has fewer copies or failure domains than wished
+risk: reduced, some partitions have fewer replicas or failure domains than desired
   1 partitions have one copy less until they are over";
         assert_eq!(text, expected);
     }

@@ -85,7 +85,7 @@ fn line(status: &OperationStatus, first: (u32, u64), elapsed: Duration) -> Strin
 pub fn sentence(status: &OperationStatus) -> String {
     let state = match status.state {
         OperationState::Done => "done",
-        OperationState::Cancelled => "taken back",
+        OperationState::Cancelled => "cancelled",
         OperationState::Failed => "failed",
         OperationState::Planned | OperationState::Running => "running",
     };
@@ -133,6 +133,6 @@ mod tests {
             sentence(&status("done", 40)),
             "join 0b0b0b0b is done; 40 of 40 replicas moved, 40.0 MiB (operation j)"
         );
-        assert!(sentence(&status("cancelled", 2)).contains("taken back; 2 of 40"));
+        assert!(sentence(&status("cancelled", 2)).contains("cancelled; 2 of 40"));
     }
 }

@@ -1,4 +1,4 @@
-//! Answers of the admin API as text. Pure: the same answer draws the same text.
+//! Renders admin API responses as text. The output depends only on the response.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,14 +37,18 @@ pub fn status(status: &Status, colour: bool) -> String {
     for lock in status.cluster.iter().flat_map(|cluster| cluster.restores.0.values()) {
         let keys = grouped(lock.progress.unwrap_or_default().keys);
         parts.push(format!(
-            "  {lock} is unfinished ({keys} keys so far): clients and backups have to wait"
+            "  {lock} is unfinished ({keys} keys so far): clients and backups are blocked"
         ));
-        parts.push("    if it is not running: `kvasir backup restore` resumes it, `kvasir backup abandon` gives it up".to_owned());
+        parts.push(
+            "    if it is not running, resume it with `kvasir backup restore` or run `kvasir \
+             backup abandon`"
+                .to_owned(),
+        );
     }
     for shared in &status.shared_machines {
         let nodes: Vec<String> = shared.nodes.iter().map(|node| short(*node)).collect();
         parts.push(format!(
-            "  machine {} holds two copies of {} partitions: nodes {}",
+            "  machine {} holds two replicas of {} partitions: nodes {}",
             shared.machine,
             shared.partitions.len(),
             nodes.join(", ")
@@ -54,7 +58,7 @@ pub fn status(status: &Status, colour: bool) -> String {
     let reclaim = status.nodes.iter().filter_map(|node| node.load.as_ref()?.reclaim.as_ref());
     for held in reclaim.flat_map(|reclaim| &reclaim.held_up_by) {
         parts.push(format!(
-            "  deleted keys give no space back: held up by node {} ({})",
+            "  tombstone reclaim is blocked by node {} ({})",
             short(held.node),
             held_up(&held.why)
         ));
@@ -78,7 +82,7 @@ fn of_nodes(status: &Status) -> Vec<String> {
         status.nodes.iter().filter_map(|node| Some((node, node.load.as_ref()?.handoff.as_ref()?)));
     for (node, kept) in kept {
         parts.push(format!(
-            "  node {} keeps {} stand-in copies ({}) and {} hints ({}) for owners that were down",
+            "  node {} holds {} fallback replicas ({}) and {} hints ({}) for owners that were down",
             short(node.id),
             kept.stand_in_copies,
             bytes(kept.stand_in_bytes),
@@ -87,7 +91,8 @@ fn of_nodes(status: &Status) -> Vec<String> {
         ));
         if let Some(why) = &kept.failure {
             parts.push(format!(
-                "  node {} stands in for nobody and hands nothing back: its standins/ cannot be read: {why}",
+                "  hinted handoff is unavailable on node {}: its standins/ directory cannot be \
+                 read: {why}",
                 short(node.id)
             ));
         }
@@ -95,15 +100,15 @@ fn of_nodes(status: &Status) -> Vec<String> {
     for (node, why) in status.nodes.iter().filter_map(|node| Some((node, node.not_serving?))) {
         let why = match why {
             NotServing::NeedsRebuild => {
-                "is to be rebuilt: its volume is older than what it did before, or lost its data"
+                "needs a rebuild because its volume was rolled back or lost its data"
             }
-            NotServing::NotMember => "is no member",
+            NotServing::NotMember => "is not a member",
         };
-        parts.push(format!("  node {} runs and serves nothing: it {why}", short(node.id)));
+        parts.push(format!("  node {} is running but not serving data: it {why}", short(node.id)));
     }
     for node in status.nodes.iter().filter(|node| node.disk_full) {
         parts.push(format!(
-            "  the disk of node {} is full: it takes deletes, new values are stored by the others",
+            "  the disk of node {} is full: it accepts deletes, and other nodes store new values",
             short(node.id)
         ));
     }
@@ -141,10 +146,10 @@ fn node_row(node: &NodeStatus) -> Vec<String> {
 /// Why a member holds reclaim up.
 fn held_up(why: &str) -> &str {
     match why {
-        "generation" => "it is down or does not go on",
-        "copies" => "it keeps stand-in copies that their owners do not have yet",
-        "document" => "it has another cluster document",
-        "unheard" => "it was never heard",
+        "generation" => "it is down or its generation is not advancing",
+        "copies" => "it holds fallback replicas that have not been handed off",
+        "document" => "it has a different cluster document",
+        "unheard" => "no gossip has been received from it",
         other => other,
     }
 }
@@ -177,7 +182,8 @@ fn next_step(status: &Status) -> Option<String> {
     }
     if let Some(node) = status.nodes.iter().find(|node| node.disk_full) {
         return Some(format!(
-            "give the volume of node {} more room, or add nodes; the copies that it missed then come by themselves",
+            "expand the volume of node {}, or add nodes; it then catches up on missed writes \
+             automatically",
             short(node.id)
         ));
     }
@@ -191,7 +197,7 @@ fn next_step(status: &Status) -> Option<String> {
     let Some(gone) = status.nodes.iter().find(is_gone) else {
         let shared = status.shared_machines.first()?;
         let (node, machine) = (short(*shared.nodes.last()?), &shared.machine);
-        return Some(format!("start node {node} on a machine of its own instead of {machine}"));
+        return Some(format!("move node {node} from {machine} to a machine of its own"));
     };
     let since =
         gone.for_ms.map_or(String::new(), |ms| format!(" for {}", age(Duration::from_millis(ms))));
@@ -208,12 +214,12 @@ fn to_rebuild(status: &Status, node: &NodeStatus) -> String {
     let name = short(node.id);
     match running {
         Some(operation) => format!(
-            "node {name} is being rebuilt, {} of {} copies so far: its other owners must be up",
+            "node {name} is being rebuilt, {} of {} replicas so far: keep the other owners up",
             operation.moves_done, operation.moves_total
         ),
         None => format!(
-            "node {name} begins to be rebuilt by itself once it hears the others (`repair.rebuild`); else post \
-             a `rebuild` of it, or a `replace`"
+            "node {name} is rebuilt automatically once it reaches its peers (`repair.rebuild`); \
+             otherwise use `kvasir ring apply` to `rebuild` or `replace` it"
         ),
     }
 }
@@ -223,8 +229,9 @@ fn damaged(node: &NodeStatus, damage: DiskDamage) -> String {
     let DiskDamage { quarantined_tables, damaged_tables, lost_ranges } = damage;
     let tables = quarantined_tables + damaged_tables;
     format!(
-        "check the disk of node {}: {tables} damaged tables since it started, {lost_ranges} key ranges lost \
-         there (its log and quarantine/ say which); other copies answer for them, and a rebuild makes them anew",
+        "check the disk of node {}: {tables} corrupted SSTables since it started, {lost_ranges} \
+         key ranges lost (see its log and quarantine/); other replicas serve these ranges until \
+         a rebuild restores them",
         short(node.id)
     )
 }
@@ -239,7 +246,7 @@ pub fn ring(
     let copies: Vec<String> =
         view.replication.iter().map(|(name, copies)| format!("{name}:{copies}")).collect();
     let mut parts = vec![format!(
-        "{}  epoch {}  {} partitions (2^{})  copies {}  document {}",
+        "{}  epoch {}  {} partitions (2^{})  replicas {}  document {}",
         view.cluster_name,
         answer.epoch,
         grouped(view.partitions().into()),
@@ -343,7 +350,7 @@ fn shown(sibling: &ReplicaSibling, value: Option<&[u8]>) -> String {
     let text = match value {
         _ if sibling.tombstone => "(deleted)".to_owned(),
         Some(value) => preview(value, VALUE_WIDTH),
-        None => "(no value in the answer)".to_owned(),
+        None => "(no value in the response)".to_owned(),
     };
     match sibling.expires_ms {
         Some(at) => format!("{text} (expires at {at} ms)"),
@@ -361,12 +368,13 @@ fn agreement(owners: &[NodeId], told: &BTreeMap<NodeId, Told>) -> String {
         owners.iter().filter_map(|owner| told.get(owner)?.as_ref().ok()).collect();
     let (count, all) = (answered.len(), owners.len());
     match answered.split_first() {
-        None => "no owner answered".to_owned(),
+        None => "no owner responded".to_owned(),
         Some((one, rest)) if rest.iter().all(|read| read.digest == one.digest) => {
-            format!("{count} of {all} owners answered, all with the same set")
+            format!("{count} of {all} owners responded, all with the same record")
         }
         Some(_) => format!(
-            "{count} of {all} owners answered, with different sets; a read at r=all repairs them"
+            "{count} of {all} owners responded, with different records; a read at r=all repairs \
+             them"
         ),
     }
 }
@@ -398,7 +406,10 @@ mod tests {
         let damage = DiskDamage { quarantined_tables: 2, damaged_tables: 1, lost_ranges: 4 };
         node.load.as_mut().unwrap().damage = Some(damage);
         let told = damaged(&node, damage);
-        assert!(told.contains("3 damaged tables") && told.contains("4 key ranges lost"), "{told}");
+        assert!(
+            told.contains("3 corrupted SSTables") && told.contains("4 key ranges lost"),
+            "{told}"
+        );
         let again: NodeStatus =
             serde_json::from_value(serde_json::to_value(&node).unwrap()).unwrap();
         assert_eq!(again.load.unwrap().damage, Some(damage));
@@ -499,9 +510,9 @@ next: node cccccccc is down for 1 m: start it again on dev-2"
         .unwrap();
         let text = super::status(&status, false);
         let (a, b) = (short(id(0)), short(id(1)));
-        let line = format!("  machine w1 holds two copies of 2 partitions: nodes {a}, {b}");
+        let line = format!("  machine w1 holds two replicas of 2 partitions: nodes {a}, {b}");
         assert_eq!(text.lines().nth(1), Some(line.as_str()), "{text}");
-        let next = format!("next: start node {b} on a machine of its own instead of w1");
+        let next = format!("next: move node {b} from w1 to a machine of its own");
         assert_eq!(text.lines().last(), Some(next.as_str()), "{text}");
     }
 
@@ -511,7 +522,7 @@ next: node cccccccc is down for 1 m: start it again on dev-2"
         assert_eq!(
             ring(&answer(), &view, &[node(0, "alive"), node(1, "alive")], true),
             "\
-dev  epoch 1  2 partitions (2^1)  copies dc1:3  document 0123456789ab
+dev  epoch 1  2 partitions (2^1)  replicas dc1:3  document 0123456789ab
 
 ST  NODE      MACHINE  RACK  ZONE  DC   WEIGHT  PARTITIONS   OWNS
 UM  aaaaaaaa  dev-0    -     z     dc1     100           2  33.3%
@@ -530,7 +541,7 @@ PARTITION  OWNERS
         let told = BTreeMap::from([
             (id(0), Ok(replica(0, "d1d1d1d1d1", both))),
             (id(1), Ok(replica(1, "d2", json!([sibling(1, Some("bWlsaw=="))])))),
-            (id(2), Err("no server answered".to_owned())),
+            (id(2), Err("no server responded".to_owned())),
         ]);
         let first = told[&id(0)].clone().unwrap();
         let nodes = [node(0, "alive"), node(1, "alive"), node(2, "down")];
@@ -543,13 +554,13 @@ ST  NODE      ROLE   DIGEST    DOT         WRITTEN MS  BYTES  VALUE
 UM  aaaaaaaa  owner  d1d1d1d1  000000.1:1        1000      4  milk
 UM  aaaaaaaa  owner  d1d1d1d1  000000.2:1        1000      -  (deleted)
 UM  bbbbbbbb  owner  d2        000000.1:1        1000      4  milk
-DM  cccccccc  owner  -         -                    -      -  (no server answered)
+DM  cccccccc  owner  -         -                    -      -  (no server responded)
 
-2 of 3 owners answered, with different sets; a read at r=all repairs them"
+2 of 3 owners responded, with different records; a read at r=all repairs them"
         );
         let told = BTreeMap::from([(id(0), Ok(replica(0, "d", json!([]))))]);
         let text = replicas("b/k", &told[&id(0)].clone().unwrap(), &[id(0)], &told, &nodes);
-        assert!(text.ends_with("1 of 1 owners answered, all with the same set"), "{text}");
+        assert!(text.ends_with("1 of 1 owners responded, all with the same record"), "{text}");
         assert!(text.contains("(nothing)"), "{text}");
     }
 }

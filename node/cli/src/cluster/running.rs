@@ -23,9 +23,9 @@ use crate::output::{self, Format, bytes, grouped, table};
   kvasir ring status
   kvasir ring status -o json
 
-The cluster remembers the last 64 changes that ended.")]
+The cluster keeps the last 64 finished operations.")]
 pub struct RunningArguments {
-    /// Admin servers and form of the result
+    /// Connection and output options
     #[command(flatten)]
     pub admin: AdminTarget,
 }
@@ -81,8 +81,8 @@ fn shown(answer: &DocumentAnswer) -> Result<Vec<Shown>, Failure> {
     let records: BTreeMap<String, OperationRecord> =
         serde_json::from_value(operations).map_err(|error| {
             Failure::error(
-                format!("the operations of the document cannot be read: {error}"),
-                "use `kvasir ring -o json`, and check that `kvasir version` fits the nodes",
+                format!("the operations in the cluster document cannot be read: {error}"),
+                "use `kvasir ring -o json`, and check that `kvasir version` matches the nodes",
             )
         })?;
     let mut all: Vec<Shown> = records
@@ -128,13 +128,13 @@ fn draw(shown: &[Shown]) -> String {
         shown.iter().partition(|one| one.status.ended_epoch.is_none());
     let mut parts: Vec<String> = running.iter().map(|one| draw_running(one)).collect();
     if running.is_empty() {
-        parts.push("no change of the ring is running".to_owned());
+        parts.push("no ring operation is running".to_owned());
     }
     if !ended.is_empty() {
         let rows = ended.iter().map(|one| {
             let status = &one.status;
             let state = match status.state {
-                OperationState::Cancelled => "taken back",
+                OperationState::Cancelled => "cancelled",
                 OperationState::Failed => "failed",
                 _ => "done",
             };
@@ -161,9 +161,9 @@ fn draw(shown: &[Shown]) -> String {
 
 fn draw_running(one: &Shown) -> String {
     let status = &one.status;
-    let taken_back = if one.cancelling { ", taken back" } else { "" };
+    let taken_back = if one.cancelling { ", being cancelled" } else { "" };
     let mut text = format!(
-        "{} runs{taken_back}: {} of {} replicas moved, {} (operation {}, since epoch {})",
+        "{} is running{taken_back}: {} of {} replicas moved, {} (operation {}, since epoch {})",
         in_words(&status.request),
         grouped(status.moves_done.into()),
         grouped(status.moves_total.into()),
@@ -172,7 +172,7 @@ fn draw_running(one: &Shown) -> String {
         status.posted_epoch
     );
     if let Some(why) = &status.message {
-        text += &format!("\nit waits: {why}");
+        text += &format!("\nwaiting: {why}");
     }
     let rows = one.pairs.iter().map(|pair| {
         let mut row = vec![short(pair.from), short(pair.to)];
@@ -180,7 +180,7 @@ fn draw_running(one: &Shown) -> String {
         row.push(bytes(pair.bytes));
         row
     });
-    let titles = ["GIVES", "GETS", "WAITING", "MOVING", "MOVED", "DROPPED", "BYTES"];
+    let titles = ["FROM", "TO", "WAITING", "MOVING", "MOVED", "DROPPED", "BYTES"];
     if !one.pairs.is_empty() {
         text += &format!("\n{}", table(&titles, &[2, 3, 4, 5, 6], rows.collect()));
     }
@@ -239,8 +239,8 @@ mod tests {
             document: serde_json::json!({ "operations": records }),
         };
         let expected = "\
-leave 03030303 runs, taken back: 1 of 2 replicas moved, 2.0 KiB (operation b, since epoch 7)
-GIVES     GETS      WAITING  MOVING  MOVED  DROPPED    BYTES
+leave 03030303 is running, being cancelled: 1 of 2 replicas moved, 2.0 KiB (operation b, since epoch 7)
+FROM      TO        WAITING  MOVING  MOVED  DROPPED    BYTES
 03030303  01010101        0       1      1        0  2.0 KiB
 
 ENDED  WHAT            STATE   MOVED    BYTES  EPOCHS
@@ -248,7 +248,7 @@ a      leave 03030303  done   4 of 4  1.0 KiB     2-6";
         let mut told = shown(&answer).unwrap();
         assert_eq!(draw(&told), expected);
         told[0].status.message = Some("2 moves wait for node 7".to_owned());
-        assert!(draw(&told).contains("epoch 7)\nit waits: 2 moves wait for node 7\nGIVES"));
-        assert_eq!(draw(&[]), "no change of the ring is running");
+        assert!(draw(&told).contains("epoch 7)\nwaiting: 2 moves wait for node 7\nFROM"));
+        assert_eq!(draw(&[]), "no ring operation is running");
     }
 }

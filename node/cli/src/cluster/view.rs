@@ -52,7 +52,7 @@ impl RingView {
         serde_json::from_value(answer.document.clone()).map_err(|error| {
             Failure::error(
                 format!("the cluster document cannot be read: {error}"),
-                "use `kvasir ring -o json`, and check that `kvasir version` fits the nodes",
+                "use `kvasir ring -o json`, and check that `kvasir version` matches the nodes",
             )
         })
     }

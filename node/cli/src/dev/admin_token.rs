@@ -38,7 +38,7 @@ impl AdminToken {
         let file = file.map_err(|error| {
             Failure::error(
                 format!("the admin token cannot be written: {error}"),
-                "set TMPDIR to a folder that can be written",
+                "set TMPDIR to a writable directory",
             )
         })?;
         settings.push(format!("admin.token_file={}", file.path().display()));

@@ -70,16 +70,19 @@ impl Node {
         let failed = |what: &str, error: &dyn std::fmt::Display| {
             Failure::error(
                 format!("node {}: {what}: {error}", self.plan.number),
-                "choose a folder that can be written with --keep DIR",
+                "choose a writable directory with --keep DIR",
             )
         };
-        std::fs::create_dir_all(&self.plan.folder).map_err(|e| failed("its folder", &e))?;
+        std::fs::create_dir_all(&self.plan.folder)
+            .map_err(|e| failed("cannot create its directory", &e))?;
         let text = self.plan.configuration(all)?;
-        std::fs::write(self.plan.config(), text).map_err(|e| failed("its configuration", &e))?;
+        std::fs::write(self.plan.config(), text)
+            .map_err(|e| failed("cannot write its configuration", &e))?;
         let log = OpenOptions::new().create(true).append(true).open(self.plan.log());
-        let log = log.map_err(|e| failed("its log", &e))?;
-        let error_log = log.try_clone().map_err(|e| failed("its log", &e))?;
-        let program = std::env::current_exe().map_err(|e| failed("this program", &e))?;
+        let log = log.map_err(|e| failed("cannot open its log", &e))?;
+        let error_log = log.try_clone().map_err(|e| failed("cannot open its log", &e))?;
+        let program = std::env::current_exe()
+            .map_err(|e| failed("cannot locate the kvasir executable", &e))?;
         let mut command = Command::new(program);
         command.arg("serve").arg("--config").arg(self.plan.config()).arg("--exit-with-stdin");
         for setting in settings {
@@ -93,7 +96,7 @@ impl Node {
         }
         command.stdin(Stdio::piped()).stdout(log).stderr(error_log);
         command.process_group(0).kill_on_drop(true);
-        self.process = Some(command.spawn().map_err(|e| failed("it does not start", &e))?);
+        self.process = Some(command.spawn().map_err(|e| failed("cannot start its process", &e))?);
         self.paused = false;
         Ok(())
     }
@@ -105,7 +108,8 @@ impl Node {
             TcpListener::bind(("127.0.0.1", port)).map_err(|error| {
                 Failure::error(
                     format!("node {number}: port {port} of 127.0.0.1 cannot be used: {error}"),
-                    "stop what listens there (another `kvasir dev`?) or use --base-port 9100",
+                    "stop the process using the port (another `kvasir dev`?) or use --base-port \
+                     9100",
                 )
             })?;
         }

@@ -73,7 +73,7 @@ impl Cluster {
         serde_json::from_slice(&text).map(Some).map_err(|error| {
             Failure::error(
                 format!("{} cannot be read: {error}", marker.display()),
-                "choose another folder with --keep DIR",
+                "choose another directory with --keep DIR",
             )
         })
     }
@@ -85,7 +85,7 @@ impl Cluster {
         std::fs::write(&marker, text).map_err(|error| {
             Failure::error(
                 format!("{} cannot be written: {error}", marker.display()),
-                "choose a folder that can be written with --keep DIR",
+                "choose a writable directory with --keep DIR",
             )
         })
     }
@@ -133,7 +133,7 @@ impl Cluster {
             let soon = deadline.min(Instant::now() + DOUBT);
             match self.wait(number, soon, routes::READYZ).await {
                 Err(_) if self.has_left(number).await => {
-                    eprintln!("node {number} has left the cluster: it is not started any more");
+                    eprintln!("node {number} has left the cluster and will not be started again");
                     return self.retire(number).await.map(drop);
                 }
                 Err(_) if soon < deadline && self.nodes[number].life() == Life::Running => {}
@@ -203,7 +203,7 @@ impl Cluster {
         let reply = client.ask(&Ask::get(routes::STATUS)).await?;
         let status = serde_json::from_slice::<Status>(&reply.body).map_err(|error| {
             let what = format!("the status of node {number} cannot be read: {error}");
-            Failure::error(what, "report this")
+            Failure::error(what, "report this as a bug")
         })?;
         Ok(status.answered_by)
     }
@@ -239,10 +239,10 @@ impl Cluster {
         path: &str,
     ) -> Result<(), Failure> {
         let client = self.admin(&self.plans[number..=number], Duration::from_secs(2))?;
-        let mut last = String::from("it never answered");
+        let mut last = String::from("no response");
         while Instant::now() < deadline {
             if let Some(status) = self.nodes[number].ended() {
-                return Err(self.died(number, &format!("ended with {status}")));
+                return Err(self.died(number, &format!("exited with {status}")));
             }
             match client.ask(&Ask::get(path)).await {
                 Ok(reply) if reply.status == 200 => return Ok(()),
@@ -265,7 +265,10 @@ impl Cluster {
     async fn form(&self, deadline: Instant) -> Result<(), Failure> {
         let client = self.admin(&self.plans[..1], Duration::from_secs(15))?;
         let body = serde_json::to_vec(&self.shape.init(&self.plans)).map_err(|error| {
-            Failure::error(format!("the init request has no JSON form: {error}"), "report this")
+            Failure::error(
+                format!("the init request cannot be encoded as JSON: {error}"),
+                "report this as a bug",
+            )
         })?;
         let ask = Ask {
             method: Method::POST,
@@ -318,7 +321,7 @@ impl Cluster {
             if Instant::now() + LOOK >= deadline {
                 return Err(Failure::new(
                     Exit::Unavailable,
-                    "the nodes run, but do not see each other by gossip",
+                    "the nodes are running but have not discovered each other through gossip",
                     "run `kvasir dev --keep DIR` and read DIR/node-0/log",
                 ));
             }
@@ -431,7 +434,7 @@ fn check_folder(plan: &NodePlan) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::usage(
-        format!("{} holds files that `kvasir dev` did not write", plan.folder.display()),
-        "choose another folder with --keep DIR",
+        format!("{} contains files that `kvasir dev` did not write", plan.folder.display()),
+        "choose another directory with --keep DIR",
     ))
 }

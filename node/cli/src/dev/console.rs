@@ -64,20 +64,19 @@ impl Lesson {
 }
 
 /// What can be typed.
-pub const HELP: &str = "\
-  kill N              kill node N at once (SIGKILL)
-  start N             start node N again, with its data
-  pause N             stop node N without telling anyone (SIGSTOP)
-  resume N            let node N go on (SIGCONT)
-  partition 0 | 1,2   cut the network between these sides; a node that is not named is on one more side
-  slow N 200ms        everything that node N sends to other nodes is so late; 0ms ends it
-  heal                whole and fast links again
-  add                 one more node joins and is given its share of the data
-  remove N            node N gives its data to the others, leaves and stops
-  lesson siblings     a partition, writes on both sides, the conflict shown and resolved
-  lesson counters     a partition, both sides count, the sum is right after it; needs four nodes
-  status              nodes, and whether the data is safe
-  help                this list
+pub const HELP: &str = "  kill N              kill node N (SIGKILL)
+  start N             restart node N with its data
+  pause N             freeze node N (SIGSTOP)
+  resume N            resume node N (SIGCONT)
+  partition 0 | 1,2   partition the network; unlisted nodes form one more side
+  slow N 200ms        delay messages from node N to other nodes; 0ms removes the delay
+  heal                remove all network partitions and delays
+  add                 add a node and move its share of the data to it
+  remove N            move node N's data to the others, then remove and stop it
+  lesson siblings     create and resolve a write conflict across a partition
+  lesson counters     increment a counter on both sides of a partition; needs four nodes
+  status              show the nodes and data safety
+  help                show this list
   quit                stop all nodes";
 
 /// Reads a line; `nodes` are the numbers that there are. Blank lines are nothing.
@@ -86,7 +85,7 @@ pub fn parse(line: &str, nodes: &BTreeSet<usize>) -> Result<Option<Command>, Str
     let rest = rest.trim();
     let alone = |command| match rest {
         "" => Ok(command),
-        extra => Err(format!("`{word}` takes nothing after it, not `{extra}`")),
+        extra => Err(format!("`{word}` takes no arguments, found `{extra}`")),
     };
     let command = match word {
         "" => return Ok(None),
@@ -103,7 +102,7 @@ pub fn parse(line: &str, nodes: &BTreeSet<usize>) -> Result<Option<Command>, Str
         "status" => alone(Command::Status)?,
         "help" | "?" => alone(Command::Help)?,
         "quit" | "exit" => alone(Command::Quit)?,
-        other => return Err(format!("`{other}` is not known; type help for what is")),
+        other => return Err(format!("unknown command `{other}`; type help for a list")),
     };
     Ok(Some(command))
 }
@@ -120,12 +119,15 @@ fn slow(rest: &str, nodes: &BTreeSet<usize>) -> Result<Command, String> {
     let (number, late) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
     let number = node("slow", number, nodes)?;
     if late.is_empty() {
-        return Err(format!("how late? as in `slow {number} 200ms`"));
+        return Err(format!("the delay is missing, as in `slow {number} 200ms`"));
     }
     let late = late.parse::<Written>()?;
     match late.as_millis() <= DELAY_MAX_MS {
         true => Ok(Command::Slow(number, late.0)),
-        false => Err(format!("at most {DELAY_MAX_MS}ms: later than that is `partition {number}`")),
+        false => Err(format!(
+            "the delay can be at most {DELAY_MAX_MS}ms; to isolate the node use `partition \
+             {number}`"
+        )),
     }
 }
 
@@ -171,7 +173,7 @@ mod tests {
         assert!(parse("kill 3", 3).unwrap_err().contains("0 to 2"));
         assert!(parse("add 1", 3).is_err() && parse("remove", 3).is_err());
         let holes = BTreeSet::from([0, 2]);
-        assert!(super::parse("kill 1", &holes).unwrap_err().contains("they are 0, 2"));
+        assert!(super::parse("kill 1", &holes).unwrap_err().contains("the nodes are 0, 2"));
     }
 
     #[test]

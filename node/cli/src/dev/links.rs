@@ -59,7 +59,10 @@ impl Links {
             lines.push(format!("partition: {}", show(&self.sides)));
         }
         for (number, late) in &self.slow {
-            lines.push(format!("slow: what node {number} sends is {} ms late", late.as_millis()));
+            lines.push(format!(
+                "slow: messages from node {number} are delayed by {} ms",
+                late.as_millis()
+            ));
         }
         lines
     }
@@ -76,11 +79,11 @@ pub fn show(sides: &[BTreeSet<usize>]) -> String {
 pub fn numbers(nodes: &BTreeSet<usize>) -> String {
     match (nodes.first(), nodes.last()) {
         (Some(first), Some(last)) if last - first + 1 == nodes.len() && last > first => {
-            format!("they are {first} to {last}")
+            format!("the nodes are {first} to {last}")
         }
         _ => {
             let all: Vec<String> = nodes.iter().map(usize::to_string).collect();
-            format!("they are {}", all.join(", "))
+            format!("the nodes are {}", all.join(", "))
         }
     }
 }
@@ -94,7 +97,7 @@ pub fn sides(text: &str, nodes: &BTreeSet<usize>) -> Result<Vec<BTreeSet<usize>>
         let words: Vec<&str> =
             part.split([',', ' ', '\t']).filter(|word| !word.is_empty()).collect();
         if words.is_empty() {
-            return Err(format!("a side without a node: {example}"));
+            return Err(format!("one side is empty: {example}"));
         }
         let mut side = BTreeSet::new();
         for word in words {
@@ -102,7 +105,7 @@ pub fn sides(text: &str, nodes: &BTreeSet<usize>) -> Result<Vec<BTreeSet<usize>>
             let number =
                 number.ok_or_else(|| format!("there is no node `{word}`: {}", numbers(nodes)))?;
             if !left.remove(&number) {
-                return Err(format!("node {number} is named twice: {example}"));
+                return Err(format!("node {number} is listed twice: {example}"));
             }
             side.insert(number);
         }
@@ -134,8 +137,8 @@ mod tests {
         assert!(sides("0", &nodes(1)).is_err());
         let holes = BTreeSet::from([0, 2, 3]);
         assert_eq!(sides("0", &holes).map(|sides| show(&sides)), Ok("0 | 2,3".to_owned()));
-        assert!(sides("1", &holes).unwrap_err().contains("they are 0, 2, 3"));
-        assert_eq!(numbers(&nodes(3)), "they are 0 to 2");
+        assert!(sides("1", &holes).unwrap_err().contains("the nodes are 0, 2, 3"));
+        assert_eq!(numbers(&nodes(3)), "the nodes are 0 to 2");
     }
 
     #[test]

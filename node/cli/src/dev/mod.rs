@@ -1,4 +1,4 @@
-//! `kvasir dev`: a whole cluster on one machine, made of real nodes.
+//! `kvasir dev`: a local development cluster of real nodes.
 //!
 //! Each node is a process of this very program, with its own ports, folder and machine name, so
 //! that killing or pausing one shows what a failure does. Nothing here is a second way to run a
@@ -44,38 +44,40 @@ const RESTART: Duration = Duration::from_secs(30);
 #[command(after_help = "Examples:
   kvasir dev
   kvasir dev --nodes 5 --zones 3 --set storage.memtable_bytes=4MiB
-  kvasir dev --nodes 6 --datacenters 2       three copies in each of dc1 and dc2
+  kvasir dev --nodes 6 --datacenters 2       three replicas in each of dc1 and dc2
   kvasir dev --keep ./cluster        start it again later with the same command
-  kvasir dev --tls                   all connections encrypted, by a CA of its own
-  kvasir dev --set access.file=access.yaml   with your users and their rights
+  kvasir dev --tls                   use TLS with a generated CA
+  kvasir dev --set access.file=access.yaml   enforce your users and permissions
   kvasir dev --exec 'kvasir import words.tsv && kvasir status'
 
-Node i listens on base+i for clients, base+100+i for other nodes, base+200+i for the admin API and base+300+i
-for Redis clients, on 127.0.0.1 only. While it runs it takes: kill N, start N, pause N, resume N,
-partition 0 | 1,2, slow N 200ms, heal, add, remove N, lesson siblings, lesson counters, status, help, quit.")]
+Node i listens on 127.0.0.1: base+i for HTTP, base+100+i for peers, base+200+i for the admin API
+and base+300+i for Redis.
+
+Console commands: kill N, start N, pause N, resume N, partition 0 | 1,2, slow N 200ms, heal,
+add, remove N, lesson siblings, lesson counters, status, help, quit.")]
 pub struct Dev {
     /// Number of nodes [default: 3]
     #[arg(long)]
     pub nodes: Option<u16>,
-    /// Copies of everything in each data center [default: 3, or the number of nodes if there are fewer]
+    /// Replication factor per data center [default: 3, or the number of nodes if fewer]
     #[arg(long)]
     pub n: Option<u16>,
     /// Spread the nodes of each data center over this many zones
     #[arg(long)]
     pub zones: Option<u16>,
-    /// Deal the nodes out to this many data centers in turn: node 0 to dc1, node 1 to dc2 [default: 1]
+    /// Number of data centers, assigned round-robin: node 0 to dc1, node 1 to dc2 [default: 1]
     #[arg(long)]
     pub datacenters: Option<u16>,
     /// HTTP port of node 0
     #[arg(long, default_value_t = 8100)]
     pub base_port: u16,
-    /// Encrypt all connections, by a CA in the folder of the cluster
+    /// Use TLS for all connections, with a CA generated in the cluster directory
     #[arg(long)]
     pub tls: bool,
-    /// Setting handed to every node; may be repeated
+    /// Override a setting on every node; may be repeated
     #[arg(long = "set", value_name = "SECTION.KEY=VALUE")]
     pub settings: Vec<String>,
-    /// Keep data and logs in this folder; a cluster that is there already is started again
+    /// Keep data and logs in this directory; restarts the cluster in it if there is one
     #[arg(long, value_name = "DIR")]
     pub keep: Option<PathBuf>,
     /// Run this shell command against the ready cluster, stop, and exit with its status.
@@ -158,8 +160,8 @@ fn folder(arguments: &Dev) -> Result<Folder, Failure> {
     };
     made.map_err(|error| {
         Failure::error(
-            format!("the folder for the nodes cannot be made: {error}"),
-            "choose one that can be written: kvasir dev --keep DIR",
+            format!("the cluster directory cannot be created: {error}"),
+            "choose a writable directory with --keep DIR",
         )
     })
 }
@@ -189,9 +191,9 @@ fn shape(arguments: &Dev, folder: &Path) -> Result<Shape, Failure> {
         };
         return Err(Failure::usage(
             format!(
-                "the cluster in that folder has {nodes} nodes, n={n} and {zones} zones{centers}"
+                "the cluster in that directory has {nodes} nodes, n={n} and {zones} zones{centers}"
             ),
-            "leave out what gives its shape, or choose another folder with --keep DIR",
+            "omit the topology options, or choose another directory with --keep DIR",
         ));
     }
     Ok(Shape { tls: shape.tls || arguments.tls, ..shape })
@@ -222,11 +224,11 @@ fn greet(folder: &Folder, cluster: &Cluster) {
     tell(&format!("{}\n", exports(&plans)));
     if let Some(path) = cluster.credentials().token_file {
         tell(&format!(
-            "access control is on; for every right use --token-file {}\n",
+            "access control is on; for full permissions use --token-file {}\n",
             path.display()
         ));
     }
-    tell("type `help` for what can be done to the nodes, `quit` to stop them");
+    tell("type `help` for a list of commands, `quit` to stop the cluster");
 }
 
 /// What points the command line at the nodes.
@@ -246,7 +248,10 @@ impl Stopping {
     fn new() -> Result<Self, Failure> {
         let listen = |kind| {
             signal(kind).map_err(|error| {
-                Failure::error(format!("signals cannot be received: {error}"), "start it again")
+                Failure::error(
+                    format!("signal handlers cannot be installed: {error}"),
+                    "run the command again",
+                )
             })
         };
         let (interrupt, terminate) = (SignalKind::interrupt(), SignalKind::terminate());
@@ -265,7 +270,10 @@ impl Stopping {
 async fn execute(command: &str, plans: &[NodePlan], stop: &mut Stopping) -> Result<u8, Failure> {
     use std::os::unix::process::ExitStatusExt;
     let failed = |error: std::io::Error| {
-        Failure::error(format!("`{command}` cannot be run: {error}"), "check that `sh` is there")
+        Failure::error(
+            format!("`{command}` cannot be run: {error}"),
+            "check that `sh` is on the PATH",
+        )
     };
     let mut child = tokio::process::Command::new("sh")
         .arg("-c")
@@ -311,7 +319,7 @@ async fn converse(cluster: &mut Cluster, stopping: &mut Stopping) {
             },
             _ = ticks.tick() => for (number, how) in cluster.ended() {
                 let log = cluster.nodes[number].plan.log();
-                eprintln!("node {number} ended with {how}; see {}", log.display());
+                eprintln!("node {number} exited with {how}; see {}", log.display());
             },
         }
     }
@@ -363,10 +371,10 @@ async fn change_life(
     number: usize,
 ) -> Result<(), Failure> {
     match (command, cluster.nodes[number].life()) {
-        (Command::Kill(_), Life::Gone) => tell(&format!("node {number} does not run")),
+        (Command::Kill(_), Life::Gone) => tell(&format!("node {number} is not running")),
         (Command::Kill(_), _) => {
             cluster.nodes[number].kill().await;
-            tell(&format!("node {number} is killed"));
+            tell(&format!("node {number} was killed"));
         }
         (Command::Start(_), Life::Gone) => {
             cluster.start(number).await?;
@@ -375,7 +383,7 @@ async fn change_life(
             cluster.wait_for_each_other(deadline).await?;
             tell(&format!("node {number} is ready"));
         }
-        (Command::Start(_), _) => tell(&format!("node {number} runs already")),
+        (Command::Start(_), _) => tell(&format!("node {number} is already running")),
         (Command::Pause(_), Life::Running) => {
             cluster.nodes[number].signal(Signal::STOP);
             tell(&format!("node {number} is paused"));
@@ -383,7 +391,7 @@ async fn change_life(
         (Command::Pause(_), _) => tell(&format!("node {number} is not running")),
         (Command::Resume(_), Life::Paused) => {
             cluster.nodes[number].signal(Signal::CONT);
-            tell(&format!("node {number} goes on"));
+            tell(&format!("node {number} has resumed"));
         }
         (Command::Resume(_), _) => tell(&format!("node {number} is not paused")),
         _ => {}
@@ -396,7 +404,9 @@ async fn part(cluster: &mut Cluster, sides: &[BTreeSet<usize>]) {
     links.part(sides.to_vec());
     cluster.link(links).await;
     let shown = links::show(sides);
-    tell(&format!("the network is cut: {shown}; clients still reach every node; heal ends it"));
+    tell(&format!(
+        "the network is partitioned: {shown}; clients still reach every node; type `heal` to undo"
+    ));
 }
 
 async fn slow(cluster: &mut Cluster, number: usize, late: Duration) {
@@ -404,8 +414,8 @@ async fn slow(cluster: &mut Cluster, number: usize, late: Duration) {
     links.slow(number, late);
     cluster.link(links).await;
     tell(&match late.as_millis() {
-        0 => format!("node {number} is as fast as the others"),
-        late => format!("what node {number} sends to other nodes is {late} ms late"),
+        0 => format!("messages from node {number} are no longer delayed"),
+        late => format!("messages from node {number} to other nodes are delayed by {late} ms"),
     });
 }
 
@@ -413,7 +423,7 @@ async fn slow(cluster: &mut Cluster, number: usize, late: Duration) {
 async fn heal(cluster: &mut Cluster) -> Result<(), Failure> {
     cluster.link(Links::default()).await;
     cluster.wait_for_each_other(Instant::now() + RESTART).await?;
-    tell("the network is whole, and every node sees every other that runs");
+    tell("the network is healed; all running nodes see each other");
     Ok(())
 }
 

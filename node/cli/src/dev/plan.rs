@@ -90,11 +90,11 @@ impl Shape {
             Err(Failure::usage(what, next))
         };
         if nodes == 0 || self.nodes > NODES_MAX {
-            return refuse(format!("--nodes {nodes}: there can be 1 to {NODES_MAX}"));
+            return refuse(format!("--nodes {nodes}: must be 1 to {NODES_MAX}"));
         }
         if datacenters == 0 || datacenters > nodes.min(DATACENTERS_MAX) {
             return refuse(format!(
-                "--datacenters {datacenters}: there can be 1 to {}, each with a node of its own",
+                "--datacenters {datacenters}: must be 1 to {}, with at least one node in each",
                 nodes.min(DATACENTERS_MAX)
             ));
         }
@@ -104,7 +104,7 @@ impl Shape {
         };
         if n == 0 || n > each {
             return refuse(format!(
-                "--n {n}: every copy is on a node of its own, and there are {each} nodes{here}"
+                "--n {n}: each replica needs its own node, and there are {each} nodes{here}"
             ));
         }
         if zones > each {
@@ -117,7 +117,7 @@ impl Shape {
     pub fn plan(&self, base: u16, folder: &Path) -> Result<Vec<NodePlan>, Failure> {
         if base.checked_add(ADMIN_OFFSET + self.nodes).is_none() {
             return Err(Failure::usage(
-                format!("--base-port {base}: the ports would go beyond 65535"),
+                format!("--base-port {base}: the ports would exceed 65535"),
                 "kvasir dev --base-port 8100",
             ));
         }
@@ -215,8 +215,11 @@ impl NodePlan {
         }
         serde_yaml::to_string(&configuration).map_err(|error| {
             Failure::error(
-                format!("node {}: its configuration has no YAML form: {error}", self.number),
-                "choose a folder whose name is plain text with --keep DIR",
+                format!(
+                    "node {}: its configuration cannot be encoded as YAML: {error}",
+                    self.number
+                ),
+                "choose a directory with a valid UTF-8 name with --keep DIR",
             )
         })
     }

@@ -55,7 +55,7 @@ async fn begin(cluster: &mut Cluster, number: usize) -> Result<OperationStatus, 
     cluster.wait(number, deadline, routes::STATUS).await?;
     let id = cluster.meet(number).await?;
     cluster.wait_for_each_other(deadline).await?;
-    tell(&format!("node {number} runs; it joins as {id}"));
+    tell(&format!("node {number} has started and is joining as {id}"));
     let client = cluster.admin_beside(number, QUESTION)?;
     posted(&client, OperationKind::Join, id).await
 }
@@ -64,7 +64,7 @@ async fn begin(cluster: &mut Cluster, number: usize) -> Result<OperationStatus, 
 pub(super) async fn remove(cluster: &mut Cluster, number: usize) -> Result<(), Failure> {
     quiet(cluster, &format!("remove {number}"))?;
     if cluster.numbers().len() == 1 {
-        return Err(Failure::usage("it is the only node", "`add` first"));
+        return Err(Failure::usage("the only node cannot be removed", "`add` first"));
     }
     let client = cluster.admin_beside(number, QUESTION)?;
     let begun = posted(&client, OperationKind::Leave, cluster.id_of(number)).await?;
@@ -73,7 +73,7 @@ pub(super) async fn remove(cluster: &mut Cluster, number: usize) -> Result<(), F
     let how = if stopped { "has stopped" } else { "did not stop in time and was killed" };
     let folder = cluster.nodes[number].plan.folder.display().to_string();
     tell(&format!("{}; node {number} {how}", sentence(&ended)));
-    tell(&format!("its folder is kept, and nothing in it is served any more: {folder}\n"));
+    tell(&format!("its directory is kept but no longer used: {folder}\n"));
     tell(&exports(&cluster.plans()));
     Ok(())
 }
@@ -81,7 +81,7 @@ pub(super) async fn remove(cluster: &mut Cluster, number: usize) -> Result<(), F
 /// Refuses while links are cut or slow, or a node does not run: data would wait for it.
 fn quiet(cluster: &Cluster, then: &str) -> Result<(), Failure> {
     if !cluster.links().are_whole() {
-        return Err(Failure::usage("the links are cut or slow", "type `heal` first"));
+        return Err(Failure::usage("a network partition or delay is active", "type `heal` first"));
     }
     lesson::all_run(cluster, then)
 }
@@ -108,7 +108,7 @@ async fn posted(
 
 fn moves(plan: &OperationPlan) -> String {
     let (count, size) = (grouped(plan.moves.len() as u64), bytes(plan.total_bytes));
-    format!("{count} partition replicas move, about {size}; clients go on meanwhile")
+    format!("moving {count} partition replicas, about {size}; the cluster keeps serving requests")
 }
 
 /// Watches a change to its end, which must be that it is done.
@@ -119,6 +119,6 @@ async fn watched(client: &Client, posted: OperationStatus) -> Result<OperationSt
     if ended.state == OperationState::Done {
         return Ok(ended);
     }
-    let next = "the node goes on as before; `status` shows the cluster";
+    let next = "the node is still running; type `status` to check the cluster";
     Err(Failure::new(Exit::Error, sentence(&ended), next))
 }

@@ -57,7 +57,10 @@ pub fn of(listed: &Listed) -> Result<Vec<u8>, Failure> {
     };
     let line = serde_json::to_vec(&Line { bucket, bucket_b64, key, key_b64, held });
     let mut line = line.map_err(|error| {
-        Failure::error(format!("a key has no JSON form: {error}"), "report it with the key's name")
+        Failure::error(
+            format!("a key cannot be encoded as JSON: {error}"),
+            "report this as a bug, with the key's name",
+        )
     })?;
     line.push(b'\n');
     Ok(line)

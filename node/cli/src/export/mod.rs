@@ -1,4 +1,4 @@
-//! `kvasir export`: a bucket into lines that `kvasir import` reads.
+//! `kvasir export`: resumable export of a bucket as NDJSON for `kvasir import`.
 //!
 //! Pages are asked for one after the other and written as they come. With `--out` the file and a state
 //! file beside it are synced together now and then, so that an export that was stopped or killed goes on
@@ -37,43 +37,42 @@ const SAVE_EVERY: Duration = Duration::from_secs(1);
   kvasir import orders.ndjson --bucket orders-again
   kvasir export orders --prefix 2026/ | gzip > orders-2026.gz
 
-Each key is a line {\"key\":\"k\",\"value\":\"v\"}: key_b64 and value_b64 where they are no text, content_type
-and expires_ms where the value has them. A key with several concurrent values is one line
-{\"key\":\"k\",\"siblings\":[{\"value\":\"a\"},{\"value\":\"b\"}]}, which `kvasir import` refuses unless it is told
---siblings keep.
+Each key is one line, {\"key\":\"k\",\"value\":\"v\"}, with content_type and expires_ms if set. Binary
+data uses key_b64 and value_b64. A key with siblings is written as
+{\"key\":\"k\",\"siblings\":[{\"value\":\"a\"},{\"value\":\"b\"}]}; importing it requires --siblings keep.
 
-An export is no snapshot: a key that is there from its beginning to its end is in it once, one that is
-written meanwhile with its old or its new value. An export with --out that was stopped or killed goes on
-where it was when it is started again: FILE.kvasir-export holds the place and is removed at the end.")]
+An export is not a snapshot. A key that exists throughout appears once; a key updated during the
+export has its old or new value. An interrupted export with --out resumes when run again.
+Progress is saved in FILE.kvasir-export, which is removed on completion.")]
 pub struct Export {
     /// Name of the bucket, 1 to 255 bytes
     pub bucket: String,
-    /// Only keys that begin so
+    /// Include only keys with this prefix
     #[arg(long, value_name = "PREFIX")]
     pub prefix: Option<String>,
-    /// The file to write; without it, standard output
+    /// Output file [default: standard output]
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
-    /// Replicas that must answer for each part of the ring: one, quorum, all, local_one, local_quorum,
-    /// each_quorum or a number
+    /// Read consistency level: one, quorum, all, local_one, local_quorum, each_quorum or a number
     #[arg(short, value_name = "LEVEL")]
     pub r: Option<String>,
-    /// Whether stand-ins may answer for owners that are down; without it, as the bucket says
+    /// Use a sloppy quorum: count fallback replicas while owners are down [default: the bucket's
+    /// setting]
     #[arg(long, value_name = "true|false")]
     pub sloppy: Option<bool>,
-    /// Keys that one request asks for; a page also ends at 4 MiB of values
+    /// Maximum keys per request; a page is also limited to 4 MiB of values
     #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     pub page: u64,
-    /// The state file; without it FILE.kvasir-export
+    /// State file for resuming [default: FILE.kvasir-export]
     #[arg(long, value_name = "FILE", requires = "out")]
     pub state: Option<PathBuf>,
-    /// Begin anew, over what the file holds
+    /// Start over and overwrite the output file
     #[arg(long)]
     pub restart: bool,
-    /// How long one page is tried for before the export gives up
+    /// How long to retry each request
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
     pub timeout: Duration,
-    /// Servers and form of the report
+    /// Connection and output options
     #[command(flatten)]
     pub target: Target,
 }
@@ -84,7 +83,7 @@ pub async fn export(arguments: &Export) -> Result<Exit, Failure> {
     let (mut out, earlier) = Out::open(arguments)?;
     if earlier.keys > 0 {
         let keys = output::grouped(earlier.keys);
-        eprintln!("going on after {keys} keys, where the export before this one was");
+        eprintln!("resuming the previous export after {keys} keys");
     }
     let mut report = Report { resumed: earlier.keys, ..Report::default() };
     let started = Instant::now();
@@ -124,7 +123,7 @@ async fn run(
             biased;
             _ = &mut interrupt => Err(Failure::error(
                 "the export was interrupted",
-                "start the same command again: it goes on where it was",
+                "run the same command again to resume",
             )),
             page = asked => page,
         };
@@ -133,7 +132,7 @@ async fn run(
             Err(mut failure) => {
                 out.save(&state)?;
                 if failure.exit == Exit::Unavailable && arguments.out.is_some() {
-                    failure.next += "; the same export command goes on where it was";
+                    failure.next += "; run the same export command to resume";
                 }
                 return Err(failure);
             }
@@ -178,8 +177,11 @@ impl Out {
         let has_data = std::fs::metadata(path).is_ok_and(|file| file.is_file() && file.len() > 0);
         if earlier.is_none() && has_data && !arguments.restart {
             return Err(Failure::usage(
-                format!("{} is not empty, and no export of it was stopped", path.display()),
-                "name another file, or write over this one with --restart",
+                format!(
+                    "{} is not empty, and there is no interrupted export to resume",
+                    path.display()
+                ),
+                "choose another file, or overwrite this one with --restart",
             ));
         }
         if let Some(earlier) = &earlier {
@@ -264,7 +266,7 @@ fn sync(file: &mut BufWriter<File>) -> std::io::Result<u64> {
 fn unwritable(path: &Path, error: &std::io::Error) -> Failure {
     Failure::error(
         format!("{} cannot be written: {error}", path.display()),
-        "check the folder and the room on its disk, then start the same command again",
+        "check the directory and its free disk space, then run the same command again",
     )
 }
 

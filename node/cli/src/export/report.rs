@@ -48,11 +48,11 @@ impl Report {
     pub fn sentence(&self) -> String {
         let resumed = match self.resumed {
             0 => String::new(),
-            count => format!(" after {} of earlier runs", output::grouped(count)),
+            count => format!(" after {} in earlier runs", output::grouped(count)),
         };
         let siblings = match self.with_siblings {
             0 => String::new(),
-            count => format!(", {} with several values", output::grouped(count)),
+            count => format!(", {} with siblings", output::grouped(count)),
         };
         format!(
             "exported {} keys{resumed} in {:.1} s ({}/s), {} of values{siblings}",

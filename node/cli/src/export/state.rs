@@ -55,13 +55,14 @@ impl State {
     ) -> Result<(), Failure> {
         if self.bucket != bucket || self.prefix != prefix.unwrap_or_default() {
             let (bucket, prefix) = (&self.bucket, &self.prefix);
-            let why = format!("it is of an export of bucket `{bucket}` with prefix `{prefix}`");
+            let why =
+                format!("it belongs to an export of bucket `{bucket}` with prefix `{prefix}`");
             return Err(unusable(path, &why, KEEP));
         }
         let length = std::fs::metadata(out).map_or(0, |file| file.len());
         if length < self.bytes {
             let why = format!(
-                "{} has {length} bytes, fewer than the {} that it speaks of",
+                "{} has {length} bytes, fewer than the {} recorded",
                 out.display(),
                 self.bytes
             );
@@ -69,7 +70,11 @@ impl State {
         }
         let is_same = self.tail.is_none() || self.tail == tail(out, self.bytes);
         if !is_same || length > self.bytes && !line_begins_at(out, self.bytes) {
-            return Err(unusable(path, &format!("{} has changed since", out.display()), KEEP));
+            return Err(unusable(
+                path,
+                &format!("{} has changed since the previous run", out.display()),
+                KEEP,
+            ));
         }
         Ok(())
     }

@@ -89,7 +89,7 @@ fn named(name: &Bytes) -> (Option<&str>, Option<String>) {
 fn unwritable(path: &Path, error: &std::io::Error) -> Failure {
     Failure::error(
         format!("{} cannot be written: {error}", path.display()),
-        "name a file on a disk with room by --acks, or leave it out, and start the same command again",
+        "point --acks at a disk with free space, or omit it, then run the command again",
     )
 }
 

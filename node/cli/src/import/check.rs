@@ -38,7 +38,7 @@ pub fn check(arguments: &Import) -> Result<Checked, Failure> {
     let Import { file, format, separator, columns, encoding, .. } = arguments;
     let input = Input::open(file, *encoding)?;
     let unreadable = |error: std::io::Error| {
-        let next = "check the file and its disk, then start the same command again";
+        let next = "check the file and its disk, then run the same command again";
         Failure::error(format!("{} cannot be read: {error}", file.display()), next)
     };
     let mut sample = Vec::new();
@@ -71,7 +71,7 @@ pub fn check(arguments: &Import) -> Result<Checked, Failure> {
                     let (file, line, count) = (file.display(), line.line, pair.values.len());
                     return Err(Failure::error(
                         format!("{file}, line {line}: the key has {count} concurrent values"),
-                        "store them all beside each other with --siblings keep, or leave one in the line",
+                        "store all of them with --siblings keep, or edit the line to keep one",
                     ));
                 }
                 search.note(pair, &arguments.bucket);
@@ -92,21 +92,23 @@ pub fn check(arguments: &Import) -> Result<Checked, Failure> {
 fn flaw(file: &Path, error: &SourceError, layout: &Layout) -> Failure {
     let next = match error {
         SourceError::Letters { .. } => {
-            "name its encoding, for instance --encoding windows-1252; --encoding bytes keeps its bytes as they are"
+            "specify the encoding, such as --encoding windows-1252, or keep the raw bytes with \
+             --encoding bytes"
         }
         SourceError::Quotes { .. } => {
-            "say which: --format csv takes the quotes away, --format tsv keeps them"
+            "use --format csv to remove the quotes, or --format tsv to keep them"
         }
         SourceError::Unreadable { .. } => {
-            "check the file and its disk, then start the same command again"
+            "check the file and its disk, then run the same command again"
         }
         SourceError::Malformed { .. } => match layout {
             Layout::Objects(None) | Layout::Elements(_, None) => {
-                "correct the line; where other fields hold key and value, name them: --columns id,name. Nothing was \
-                 stored"
+                "correct the line, or select the key and value fields, as in --columns id,name. \
+                 Nothing was stored"
             }
             _ => {
-                "correct the line, or say how the file is written: --format, --separator, --columns. Nothing was stored"
+                "correct the line, or describe the file with --format, --separator, --columns. \
+                 Nothing was stored"
             }
         },
     };

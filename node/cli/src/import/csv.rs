@@ -1,8 +1,7 @@
-//! The cells of a table, as spreadsheets write them: a cell may stand in quotes, and then hold separators, line ends
-//! and, doubled, quotes (RFC 4180).
+//! CSV parsing (RFC 4180): a quoted cell may contain separators, line breaks and doubled quotes.
 //!
-//! Stricter than most readers: what follows a closing quote is refused, and not joined to the cell, since it shows
-//! that the quotes, or the separator, were taken for what they are not.
+//! Stricter than most parsers: text after a closing quote is rejected instead of appended to the
+//! cell, because it indicates that the quoting or separator was detected wrongly.
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Cell {
@@ -16,7 +15,7 @@ pub struct Cell {
 
 /// Something follows the closing quote of a cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("something follows the closing quote of a cell")]
+#[error("unexpected text after the closing quote of a cell")]
 pub struct AfterQuote;
 
 /// What was read of the present cell.

@@ -1,7 +1,7 @@
-//! Keys that come more than once in a file: the later record wins.
+//! Duplicate key detection: the later record wins.
 //!
-//! Found while the file is checked, so that the earlier ones need not be sent. Keys are counted by their hashes. Where
-//! that would take too much memory they are looked at in parts, each in a reading of its own.
+//! Duplicates are found during validation, so that earlier records need not be sent. Keys are
+//! counted by hash. If that would take too much memory, they are split over several passes.
 
 use std::collections::HashMap;
 

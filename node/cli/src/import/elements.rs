@@ -100,7 +100,7 @@ impl<R: BufRead> Elements<R> {
             self.ended = true;
             return match self.ahead()? {
                 None => Ok(None),
-                Some(_) => Err(self.wrong("something follows the end of the JSON value")),
+                Some(_) => Err(self.wrong("unexpected text after the end of the JSON value")),
             };
         }
         if !first {
@@ -126,7 +126,7 @@ impl<R: BufRead> Elements<R> {
         let line = self.line;
         let text = self.value()?;
         if text.is_empty() {
-            return Err(self.wrong("a value is missing, or a comma is too many"));
+            return Err(self.wrong("missing value or extra comma"));
         }
         Ok(Element { name, text, line })
     }
@@ -203,7 +203,7 @@ impl<R: BufRead> Elements<R> {
             }
         }
         match quoted || open > 0 {
-            true => Err(Trouble::Form(begun, "a value that begins here does not end".into())),
+            true => Err(Trouble::Form(begun, "unterminated JSON value".into())),
             false => Ok(text),
         }
     }
@@ -255,13 +255,13 @@ mod tests {
     fn what_is_wrong_is_said_with_its_line() {
         for (around, text, line, why) in [
             (Around::Array, "[1\n2]", 2, "`,` was expected"),
-            (Around::Array, "[1,\n", 2, "a value is missing"),
-            (Around::Array, "[1,\n]", 2, "a value is missing"),
+            (Around::Array, "[1,\n", 2, "missing value"),
+            (Around::Array, "[1,\n]", 2, "missing value"),
             (Around::Array, "[1", 1, "the file ends where `,`"),
-            (Around::Array, "[1]\n[2]", 2, "something follows"),
+            (Around::Array, "[1]\n[2]", 2, "unexpected text after"),
             (Around::Object, "{\n\"a\" 1}", 2, "`:` was expected"),
             (Around::Object, "{a:1}", 1, "a name in quotes"),
-            (Around::Nothing, "{}\n{\"a\n", 2, "does not end"),
+            (Around::Nothing, "{}\n{\"a\n", 2, "unterminated"),
             (Around::Nothing, "\"123456789012345678901\"", 1, "longer than 20"),
         ] {
             let error = all(around, text).unwrap_err();

@@ -33,9 +33,9 @@ const PACKED: [(&[u8], &str, &str); 5] = [
         "save the sheet as CSV, or unpack the archive",
     ),
     (b"\xd0\xcf\x11\xe0", "an old spreadsheet (xls)", "save the sheet as CSV"),
-    (b"\x28\xb5\x2f\xfd", "packed by zstd", "unpack it: zstd -dc FILE | kvasir import -"),
-    (b"\xfd7zXZ\0", "packed by xz", "unpack it: xz -dc FILE | kvasir import -"),
-    (b"BZh", "packed by bzip2", "unpack it: bzip2 -dc FILE | kvasir import -"),
+    (b"\x28\xb5\x2f\xfd", "compressed with zstd", "unpack it: zstd -dc FILE | kvasir import -"),
+    (b"\xfd7zXZ\0", "compressed with xz", "unpack it: xz -dc FILE | kvasir import -"),
+    (b"BZh", "compressed with bzip2", "unpack it: bzip2 -dc FILE | kvasir import -"),
 ];
 
 /// A file that was found readable.
@@ -87,8 +87,8 @@ impl Input {
             (None, None) => unmarked(&start).map_or(Ok(Letters::Encoded(UTF_8)), |encoding| {
                 let (file, name) = (path.display(), encoding.name());
                 Err(Failure::error(
-                    format!("{file} looks like {name}, but does not begin with its mark"),
-                    format!("say so: --encoding {name}"),
+                    format!("{file} looks like {name} but has no byte order mark"),
+                    format!("add --encoding {name}"),
                 ))
             })?,
         };
@@ -151,7 +151,7 @@ fn unmarked(start: &[u8]) -> Option<&'static Encoding> {
 pub fn unreadable(path: &Path, error: &io::Error) -> Failure {
     Failure::usage(
         format!("{} cannot be read: {error}", path.display()),
-        "name a file of keys and values: kvasir import FILE; kvasir import --help shows what it may look like",
+        "specify a readable file: kvasir import FILE; kvasir import --help lists the formats",
     )
 }
 
@@ -161,7 +161,7 @@ fn kept(mut pipe: File) -> io::Result<File> {
     io::copy(&mut pipe, &mut file).map_err(|error| {
         let place = std::env::temp_dir();
         let why = format!(
-            "it cannot be kept in {} ({error}); TMPDIR names another place",
+            "it cannot be buffered in {} ({error}); set TMPDIR to another directory",
             place.display()
         );
         io::Error::other(why)
@@ -209,7 +209,7 @@ impl Read for Decoded {
             self.raw.consume(read);
             match result {
                 DecoderResult::Malformed(..) => {
-                    let why = format!("it has bytes that are no {}", self.encoding.name());
+                    let why = format!("it is not valid {}", self.encoding.name());
                     return Err(io::Error::new(io::ErrorKind::InvalidData, why));
                 }
                 DecoderResult::InputEmpty => self.ended = last,

@@ -14,14 +14,15 @@ use super::table::{self, Table};
 /// How much of a file is looked at.
 pub const SAMPLE_BYTES: usize = 1 << 20;
 
-/// How a file is written.
+/// Input format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Form {
-    /// {"key":"...","value":"..."} or "key_b64", "value_b64", with "bucket" if it differs; one object a line
+    /// One JSON object per line, with "key" and "value" (or "key_b64", "value_b64") and an optional
+    /// "bucket"
     Ndjson,
-    /// key<TAB>value: raw bytes, the value goes to the end of the line
+    /// key<TAB>value lines of raw bytes; the value extends to the end of the line
     Tsv,
-    /// Cells between , or ; or | or tabs, as spreadsheets write them: in quotes where need be
+    /// Optionally quoted cells separated by commas, semicolons, | or tabs
     Csv,
     /// An array of objects, objects over several lines, or one object of keys and values
     Json,
@@ -118,10 +119,10 @@ fn above_json(text: &[u8]) -> Option<Unclear> {
     let next = lines.find(|line| !line.is_empty())?;
     matches!(next, [b'{', b'"', ..] | [b'{' | b'[']).then(|| Unclear {
         what: format!(
-            "its first line, {}, is no JSON, but the next one is",
+            "its first line, {}, is not JSON, but the next one is",
             String::from_utf8_lossy(first)
         ),
-        next: "take that line out, and its like at the end".into(),
+        next: "remove that line and any matching line at the end".into(),
     })
 }
 
@@ -217,7 +218,7 @@ mod tests {
             ["```json\n{\n  \"a\": 1\n}\n```\n", "\n// of today\n{\"key\":\"a\",\"value\":\"b\"}\n"]
         {
             let unclear = Layout::of(text.as_bytes(), true, &Wishes::default()).unwrap_err();
-            assert!(unclear.what.contains("is no JSON, but the next one is"), "{unclear:?}");
+            assert!(unclear.what.contains("is not JSON, but the next one is"), "{unclear:?}");
         }
     }
 

@@ -116,7 +116,7 @@ fn checked(pair: Pair) -> Result<Pair, String> {
         return Err("the key is empty".into());
     }
     if pair.key.len() > KEY_MAX_BYTES {
-        return Err(format!("the key has {} bytes, at most {KEY_MAX_BYTES}", pair.key.len()));
+        return Err(format!("the key has {} bytes; the limit is {KEY_MAX_BYTES}", pair.key.len()));
     }
     match &pair.bucket {
         Some(bucket) if bucket.is_empty() || bucket.len() > BUCKET_MAX_BYTES => {
@@ -135,10 +135,10 @@ pub fn object(text: &[u8]) -> Result<Pair, String> {
     let key = match (&object.key, &object.key_b64) {
         (Some(key), None) => Bytes::from(key_text(key)?),
         (None, Some(text)) => decoded("key", text)?,
-        _ => return Err("exactly one of key and key_b64 must be there".into()),
+        _ => return Err("exactly one of key and key_b64 is required".into()),
     };
     let bucket = match (object.bucket, &object.bucket_b64) {
-        (Some(_), Some(_)) => return Err("of bucket and bucket_b64 only one can be there".into()),
+        (Some(_), Some(_)) => return Err("bucket and bucket_b64 cannot be used together".into()),
         (None, Some(text)) => Some(decoded("bucket", text)?),
         (text, None) => text.map(Bytes::from),
     };
@@ -152,7 +152,9 @@ pub fn object(text: &[u8]) -> Result<Pair, String> {
         Some(values) => {
             let own = object.value.is_some() || object.value_b64.is_some();
             if own || object.content_type.is_some() || object.expires_ms.is_some() {
-                return Err("siblings stand in the place of a value, not beside it".into());
+                return Err("siblings cannot be combined with a top-level value, content_type or \
+                     expires_ms"
+                    .into());
             }
             values
         }
@@ -164,7 +166,7 @@ pub fn object(text: &[u8]) -> Result<Pair, String> {
         let value = match (&sibling.value, &sibling.value_b64) {
             (Some(value), None) => json(value)?,
             (None, Some(text)) => One::plain(decoded("value", text)?),
-            _ => return Err("exactly one of value and value_b64 must be there".to_owned()),
+            _ => return Err("exactly one of value and value_b64 is required".to_owned()),
         };
         let content_type = sibling.content_type.or(value.content_type);
         Ok(One { content_type, expires_ms: sibling.expires_ms, ..value })
@@ -210,7 +212,7 @@ fn key_text(key: &RawValue) -> Result<String, String> {
     match key.get().as_bytes() {
         [b'"', ..] => serde_json::from_str(key.get()).map_err(flaw),
         [b'-' | b'0'..=b'9', ..] => Ok(key.get().to_owned()),
-        _ => Err(format!("the key is {}, neither a text nor a number", key.get())),
+        _ => Err(format!("the key must be a string or a number, found {}", key.get())),
     }
 }
 
@@ -294,17 +296,20 @@ mod tests {
             (r#"{"key":"a"}"#, "exactly one"),
             (r#"{"value":"a"}"#, "exactly one of key"),
             (r#"{"key":"a","key_b64":"YQ==","value":"b"}"#, "exactly one of key"),
-            (r#"{"key":[],"value":"b"}"#, "neither a text nor a number"),
+            (r#"{"key":[],"value":"b"}"#, "must be a string or a number"),
             (r#"{"key_b64":"%","value":"b"}"#, "key_b64"),
             (r#"{"key":"a","siblings":[]}"#, "empty list"),
             (r#"{"key":"a","siblings":[{}]}"#, "exactly one of value"),
-            (r#"{"key":"a","value":"b","siblings":[{"value":"c"}]}"#, "not beside it"),
+            (r#"{"key":"a","value":"b","siblings":[{"value":"c"}]}"#, "cannot be combined"),
             (r#"{"key":"a","value":"b","value_b64":"Yg=="}"#, "exactly one"),
             (r#"{"key":"a","value_b64":"%"}"#, "value_b64"),
             (r#"{"key":"a","value":"b","ttl":1}"#, "ttl"),
             (r#"{"key":"","value":"b"}"#, "empty"),
             (r#"{"key":"a","value":"b","bucket":""}"#, "bucket"),
-            (r#"{"key":"a","value":"b","bucket":"x","bucket_b64":"eA=="}"#, "only one"),
+            (
+                r#"{"key":"a","value":"b","bucket":"x","bucket_b64":"eA=="}"#,
+                "cannot be used together",
+            ),
             (r#"{"key":"a","value":5"#, ", column"),
             ("a\tb", "column"),
         ] {

@@ -1,4 +1,4 @@
-//! `kvasir import`: every line of a file becomes a key, whatever happens to single nodes meanwhile.
+//! `kvasir import`: resumable bulk loading that tolerates node failures.
 //!
 //! The whole file is read once before anything is stored: what cannot be understood is refused by its line, and what the
 //! file does not say is asked for. Lines are then sent concurrently, each to one server after another until one acknowledges it or its
@@ -43,83 +43,84 @@ use state::State;
   gunzip -c orders.gz | kvasir import - --bucket orders
   awk '{print $0 \"\\t\" NR}' /usr/share/dict/words > words.tsv && kvasir import words.tsv
 
-The file is one of these, and the first line on standard error says which was found:
-  - lines of key<TAB>value;
-  - CSV with , or ; or | or tabs between its cells, as spreadsheets save it;
-  - JSON: an object a line, an array of objects, or one object of keys and values.
-Objects have \"key\" and \"value\", or \"key_b64\" and \"value_b64\" for bytes that are no text, and \"bucket\" where it
-differs. \"content_type\" is kept with the value; \"expires_ms\" (Unix milliseconds) ends its life, and a value whose life
-is over is skipped. That is what `kvasir export` writes. A value that is a number, true, false, null, a list or an object
-is stored as its JSON text, with the type application/json. A key that was exported with several values is refused, or
-kept with all of them by --siblings keep.
+The format is detected and reported on standard error:
+  - key<TAB>value lines;
+  - CSV separated by commas, semicolons, | or tabs;
+  - JSON: one object per line, an array of objects, or one object of keys and values.
 
-A first line that calls two columns key and value names them; --columns names others. Blank lines are skipped. Text is
-UTF-8, or UTF-16 with its mark, else --encoding names it; a file may be packed by gzip. Every line is checked before the
-first one is stored. Where a key comes twice, the later line wins.
+Objects use the fields that `kvasir export` writes: \"key\" and \"value\" (\"key_b64\" and \"value_b64\"
+for binary data), and optionally \"content_type\" and \"expires_ms\" (Unix milliseconds). A \"bucket\"
+field overrides --bucket. Expired values are skipped. A value that is not a string is stored as
+JSON text with the type application/json. Keys with siblings require --siblings keep.
 
-An import that was stopped or killed goes on where it was when it is started again: FILE.kvasir-import
-holds the acknowledged prefix and is removed when all is stored. Some lines are then sent twice, which
-leaves no siblings, since equal values are shown as one.
+A header with the columns key and value is recognized; use --columns to select others. Blank
+lines are skipped. Input is UTF-8, or UTF-16 with a byte order mark, unless --encoding is given,
+and may be compressed with gzip. The whole file is validated before anything is stored. For
+duplicate keys the later line wins.
 
-Writes are blind: a key that already holds another value then holds both. --overwrite reads each key
-first and replaces what it sees.
+An interrupted import resumes when run again. Progress is saved in FILE.kvasir-import, which is
+removed on completion. Some lines may be sent twice; this leaves no siblings, because equal
+values are returned as one.
 
---acks FILE notes for each stored line its number, bucket, key and the X-Kvasir-Acks of its answer, as
-{\"line\":1,\"bucket\":\"b\",\"key\":\"k\",\"acks\":\"owners=...\"} with \"key_b64\" for keys that are no text.
+Writes are blind: an existing, different value remains as a sibling. --overwrite reads each key
+first and replaces its values.
 
-Exit code 0: every line is acknowledged. Otherwise the first line that is not is named.")]
+--acks FILE records each stored line with its X-Kvasir-Acks response header, as
+{\"line\":1,\"bucket\":\"b\",\"key\":\"k\",\"acks\":\"owners=...\"} (\"key_b64\" for binary keys).
+
+Exit code 0 means that every line was acknowledged. Otherwise the error names the first
+unacknowledged line.")]
 pub struct Import {
     /// The file to read; - is standard input
     #[arg(value_parser = PathBufValueParser::new().map(file))]
     pub file: PathBuf,
-    /// Bucket of the lines that name none
+    /// Bucket for records that do not specify one
     #[arg(long, default_value = "default")]
     pub bucket: String,
-    /// How the file is written; without it, as it looks
+    /// Input format [default: detected]
     #[arg(long, value_enum)]
     pub format: Option<Form>,
-    /// What stands between two cells of a CSV: one character, or tab
+    /// CSV separator: one character, or `tab`
     #[arg(long, value_name = "CHARACTER", value_parser = separator)]
     pub separator: Option<u8>,
-    /// The columns of a table, or the fields of JSON objects, that hold key and value: two names, or numbers from 1
+    /// Columns or JSON fields for the key and value: two names, or column numbers starting at 1
     #[arg(long, value_name = "KEY,VALUE", value_parser = columns)]
     pub columns: Option<[String; 2]>,
-    /// How the bytes of the file stand for text, as browsers call it: windows-1252, utf-16le, shift_jis; or bytes, to
-    /// keep them as they are
+    /// Character encoding, such as windows-1252, utf-16le or shift_jis; `bytes` keeps the raw bytes
     #[arg(long, value_name = "NAME", value_parser = letters)]
     pub encoding: Option<Letters>,
-    /// Writes under way at once
+    /// Maximum number of concurrent writes
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub concurrency: u32,
-    /// Copies that must acknowledge: one, quorum, all, local_one, local_quorum, each_quorum or a
-    /// number
+    /// Write consistency level: one, quorum, all, local_one, local_quorum, each_quorum or a number
     #[arg(short, value_name = "LEVEL")]
     pub w: Option<String>,
-    /// Whether stand-ins count for owners that are down; without it, as the bucket says
+    /// Use a sloppy quorum: count fallback replicas while owners are down [default: the bucket's
+    /// setting]
     #[arg(long, value_name = "true|false")]
     pub sloppy: Option<bool>,
-    /// How safe a copy is before it counts: memory, periodic, group or each
+    /// Durability required before a replica acknowledges
     #[arg(long, value_name = "MODE", value_parser = ["memory", "periodic", "group", "each"])]
     pub durability: Option<String>,
-    /// Read each key first and replace what is there
+    /// Read each key first and replace its existing values
     #[arg(long)]
     pub overwrite: bool,
-    /// What to do with a line that holds several values: stop there, or store them all beside each other
+    /// How to handle records with siblings
     #[arg(long, value_enum, default_value_t = Siblings::Refuse)]
     pub siblings: Siblings,
-    /// The state file; without it FILE.kvasir-import
+    /// State file for resuming [default: FILE.kvasir-import]
     #[arg(long, value_name = "FILE")]
     pub state: Option<PathBuf>,
-    /// Note in this file which nodes acknowledged each key: one JSON object a line, added at its end
+    /// Append the nodes that acknowledged each key to this file, as NDJSON
     #[arg(long, value_name = "FILE")]
     pub acks: Option<PathBuf>,
-    /// Forget how far an earlier import came
+    /// Start over instead of resuming an interrupted import
     #[arg(long)]
     pub restart: bool,
-    /// How long one line is tried for before the import gives up
+    /// How long to retry each record
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
     pub timeout: Duration,
-    /// Servers and form of the result
+    /// Connection and output options
     #[command(flatten)]
     pub target: Target,
 }
@@ -135,10 +136,7 @@ fn separator(text: &str) -> Result<u8, String> {
     match text.as_bytes() {
         [byte] if byte.is_ascii() && !byte.is_ascii_alphanumeric() && *byte != b'"' => Ok(*byte),
         b"tab" | b"\\t" => Ok(b'\t'),
-        _ => {
-            Err("it must be one character that is no letter, digit or quote, or the word tab"
-                .into())
-        }
+        _ => Err("expected `tab`, or one character other than a letter, digit or quote".into()),
     }
 }
 
@@ -147,7 +145,7 @@ fn columns(text: &str) -> Result<[String; 2], String> {
         [key, value] if !key.is_empty() && !value.is_empty() && key != value => {
             Ok([key.into(), value.into()])
         }
-        _ => Err("it must be the column of the key, a comma, and the column of the value".into()),
+        _ => Err("expected the key column and the value column, separated by a comma".into()),
     }
 }
 
@@ -156,17 +154,17 @@ fn letters(text: &str) -> Result<Letters, String> {
         return Ok(Letters::Bytes);
     }
     let encoding = encoding_rs::Encoding::for_label(text.as_bytes());
-    encoding.map(Letters::Encoded).ok_or_else(|| {
-        "no encoding has this name; utf-8, utf-16le and windows-1252 are some".into()
-    })
+    encoding
+        .map(Letters::Encoded)
+        .ok_or_else(|| "unknown encoding; examples are utf-8, utf-16le and windows-1252".into())
 }
 
-/// What becomes of a line that holds several values.
+/// How to handle records with siblings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Siblings {
-    /// The import ends there.
+    /// Fail the import.
     Refuse,
-    /// All of them are stored, each beside the others.
+    /// Store all values as siblings.
     Keep,
 }
 
@@ -176,7 +174,7 @@ pub async fn import(arguments: &Import) -> Result<Exit, Failure> {
         arguments.state.clone().unwrap_or_else(|| state::default_path(&arguments.file));
     let metadata =
         std::fs::metadata(&arguments.file).and_then(|metadata| match metadata.is_dir() {
-            true => Err(std::io::Error::other("it is a folder")),
+            true => Err(std::io::Error::other("it is a directory")),
             false => Ok(metadata),
         });
     let metadata = metadata.map_err(|error| input::unreadable(&arguments.file, &error))?;
@@ -196,7 +194,7 @@ pub async fn import(arguments: &Import) -> Result<Exit, Failure> {
     let place = earlier.as_ref().map_or(Place::default(), |state| state.place);
     if place.lines > 0 {
         let lines = output::grouped(place.lines);
-        eprintln!("going on after line {lines}, where the import before this one was");
+        eprintln!("resuming the previous import after line {lines}");
     }
     let checked = check::check(arguments)?;
     if let (Some(state), Some(path)) = (&earlier, &state_path) {

@@ -43,7 +43,7 @@ impl Report {
     pub fn sentence(&self) -> String {
         let resumed = match self.resumed {
             0 => String::new(),
-            count => format!(" after {} of earlier runs", output::grouped(count)),
+            count => format!(" after {} in earlier runs", output::grouped(count)),
         };
         let expired = match self.expired {
             0 => String::new(),
@@ -51,10 +51,9 @@ impl Report {
         };
         let repeated = match self.repeated {
             0 => String::new(),
-            count => format!(
-                ", {} passed over since their keys come again: the later line wins",
-                output::grouped(count)
-            ),
+            count => {
+                format!(", {} duplicates skipped (the later line wins)", output::grouped(count))
+            }
         };
         format!(
             "imported {} pairs{resumed} in {:.1} s ({}/s), {} of values, {} retries, {} failed{expired}{repeated}",
@@ -88,7 +87,7 @@ mod tests {
         );
         let resumed = Report { resumed: 1_000, ..report };
         assert!(
-            resumed.sentence().starts_with("imported 12,345 pairs after 1,000 of earlier runs")
+            resumed.sentence().starts_with("imported 12,345 pairs after 1,000 in earlier runs")
         );
     }
 }

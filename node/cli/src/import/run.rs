@@ -155,7 +155,7 @@ impl<'a> Run<'a> {
                     interrupts += 1;
                     self.stop(u64::MAX, Failure::error(
                         "the import was interrupted",
-                        "start the same command again: it goes on where it was",
+                        "run the same command again to resume",
                     ));
                     if interrupts > 1 {
                         break;
@@ -223,7 +223,7 @@ impl<'a> Run<'a> {
     /// The file was sound when it was checked.
     fn stop_reading(&mut self, error: &SourceError) {
         let message = format!("{} has changed: {error}", self.arguments.file.display());
-        let next = "leave the file as it is while it is imported, and start again with --restart";
+        let next = "run the import again with --restart, and do not modify the file while it runs";
         self.report.failed += 1;
         self.stop(u64::MAX, Failure::error(message, next));
     }
@@ -256,7 +256,7 @@ impl<'a> Run<'a> {
                 let file = self.arguments.file.display();
                 failure.message = format!("{file}, line {line}: {}", failure.message);
                 if failure.exit == Exit::Unavailable {
-                    failure.next += "; the same import command goes on where it was";
+                    failure.next += "; run the same import command to resume";
                 }
                 self.stop(line, failure);
             }
@@ -278,7 +278,7 @@ impl<'a> Run<'a> {
             .map_err(|error| {
                 Failure::error(
                     format!("{} can no longer be read: {error}", file.display()),
-                    "bring the file back and start the same command again",
+                    "restore the file and run the same command again",
                 )
             })
             .and_then(|state| state.save(path));

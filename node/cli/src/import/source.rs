@@ -39,7 +39,7 @@ pub enum SourceError {
         why: String,
     },
     /// It has bytes that are no UTF-8. Naming their encoding helps.
-    #[error("line {line}: it is no UTF-8: the byte 0x{byte:02x} stands for no letter")]
+    #[error("line {line}: invalid UTF-8 byte 0x{byte:02x}")]
     Letters {
         /// Counted from 1.
         line: u64,
@@ -47,9 +47,7 @@ pub enum SourceError {
         byte: u8,
     },
     /// Its quotes may enclose the value or belong to it. Naming the form helps.
-    #[error(
-        "line {line}: its quotes may belong to the value, or enclose it as spreadsheets write cells"
-    )]
+    #[error("line {line}: ambiguous quotes: they may be part of the value or CSV quoting")]
     Quotes {
         /// Counted from 1.
         line: u64,
@@ -225,7 +223,7 @@ fn in_cells(
             return Err(SourceError::Malformed { line: begun, why });
         }
         if lines.next()?.is_none() {
-            let why = "a quote that begins a cell here is never closed".into();
+            let why = "a quoted cell that begins here is never closed".into();
             return Err(SourceError::Malformed { line: begun, why });
         }
     }
@@ -355,11 +353,11 @@ mod tests {
     fn what_is_wrong_is_named_with_its_line() {
         for (text, said) in [
             (&b"a\t1\n\nb 2\n"[..], "line 3: there is no tab"),
-            (b"a\t1\nb\t\xe9t\xe9\n", "line 2: it is no UTF-8: the byte 0xe9"),
-            (b"a,1\nb,\"two\nc,3\n", "line 2: a quote that begins a cell here is never closed"),
-            (b"{\"key\":\"a\",\"value\":\"\xe9\"}\n", "line 1: it is no UTF-8"),
-            (b"{\"a\":1,\n\"\xe9\":2}", "line 2: it is no UTF-8"),
-            (b"a,1\nb,\"two\"2\nc,3\n", "line 2: something follows the closing quote"),
+            (b"a\t1\nb\t\xe9t\xe9\n", "line 2: invalid UTF-8 byte 0xe9"),
+            (b"a,1\nb,\"two\nc,3\n", "line 2: a quoted cell that begins here is never closed"),
+            (b"{\"key\":\"a\",\"value\":\"\xe9\"}\n", "line 1: invalid UTF-8"),
+            (b"{\"a\":1,\n\"\xe9\":2}", "line 2: invalid UTF-8"),
+            (b"a,1\nb,\"two\"2\nc,3\n", "line 2: unexpected text after the closing quote"),
             (b"a,1\nb,2\nc,3,4\n", "line 3: it has 3 cells, not 2"),
             (b"{\"key\":\"a\",\"value\":\"1\"}\n\nb\t2\n", "line 3: expected value"),
             (b"{\"key\":\"a\",\"value\":\"1\"\n{\"key\":\"b\",\"value\":\"1\"}\n", "line 1: EOF"),

@@ -65,13 +65,18 @@ impl State {
     /// Checks that this state belongs to an import of this file into this bucket.
     pub fn check(&self, path: &Path, input: &Path, bucket: &str) -> Result<(), Failure> {
         if self.bucket != bucket {
-            let why = format!("it is of an import into bucket `{}`, not `{bucket}`", self.bucket);
+            let why =
+                format!("it belongs to an import into bucket `{}`, not `{bucket}`", self.bucket);
             return Err(unusable(path, &why, KEEP));
         }
         let now = Self::of(input, bucket, self.form.as_deref(), self.place)
             .map_err(|error| unusable(path, &format!("{}: {error}", input.display()), KEEP))?;
         if now != *self {
-            return Err(unusable(path, &format!("{} has changed since", input.display()), KEEP));
+            return Err(unusable(
+                path,
+                &format!("{} has changed since the previous run", input.display()),
+                KEEP,
+            ));
         }
         Ok(())
     }
@@ -80,8 +85,10 @@ impl State {
     pub fn check_form(&self, path: &Path, form: Form) -> Result<(), Failure> {
         match &self.form {
             Some(before) if before != form.name() => {
-                let why =
-                    format!("the file was read as {before} then, and is as {} now", form.name());
+                let why = format!(
+                    "the previous run read the file as {before}, this run as {}",
+                    form.name()
+                );
                 Err(unusable(path, &why, KEEP))
             }
             _ => Ok(()),
@@ -120,7 +127,7 @@ mod tests {
         assert_eq!(read, state);
         read.check_form(&path, Form::Tsv).unwrap();
         let other = read.check_form(&path, Form::Csv).unwrap_err();
-        assert!(other.message.contains("read as tsv then, and is as csv now"), "{other}");
+        assert!(other.message.contains("read the file as tsv, this run as csv"), "{other}");
         read.check(&path, &input, "default").unwrap();
         assert!(read.check(&path, &input, "other").unwrap_err().message.contains("bucket"));
         for edited in ["a\t1\nb\t2\nc\t3\n", "a\t9\nb\t2\n"] {
@@ -141,7 +148,7 @@ mod tests {
         state.save(&other).unwrap();
         let before = std::fs::read(&other).unwrap();
         std::os::unix::fs::symlink(&other, &path).unwrap();
-        assert!(State::load(&path).unwrap_err().message.contains("it is a link"));
+        assert!(State::load(&path).unwrap_err().message.contains("it is a symbolic link"));
         std::os::unix::fs::symlink(&other, beside(&path, ".new")).unwrap();
         State { bucket: "c".into(), ..state.clone() }.save(&path).unwrap();
         assert_eq!(std::fs::read(&other).unwrap(), before);

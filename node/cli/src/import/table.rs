@@ -71,13 +71,13 @@ impl Table {
         let (found, between) = (cells.len(), shown(self.separator));
         if found > self.width {
             return Err(format!(
-                "it has {found} cells, not {}: one that holds a {between} must stand in quotes",
+                "it has {found} cells, not {}: a cell that contains a {between} must be quoted",
                 self.width
             ));
         }
         let last = self.key.max(self.value);
         if found <= last {
-            return Err(format!("it has {found} cells between {between}, not {}", self.width));
+            return Err(format!("it has {found} cells separated by {between}, not {}", self.width));
         }
         let mut take = |column: usize| std::mem::take(&mut cells[column].text);
         let (key, value) = (take(self.key), take(self.value));
@@ -226,8 +226,8 @@ pub fn find(text: &[u8], whole: bool, wishes: &Wishes) -> Result<Layout, Unclear
     }
     if let (None, Some([key, value])) = (numbers, &wishes.columns) {
         return Err(Unclear {
-            what: format!("none of its first lines names the columns `{key}` and `{value}`"),
-            next: "name them as the file does, or by their numbers: --columns 1,2".into(),
+            what: format!("no header with the columns `{key}` and `{value}` was found"),
+            next: "use the names in the file's header, or column numbers: --columns 1,2".into(),
         });
     }
     let mut filled = lines(text, whole).filter(|line| !line.trim_ascii().is_empty());
@@ -288,10 +288,8 @@ fn with_header(
     if let Some(above) = records[..at].iter().position(|cells| filled(cells) > 1) {
         let (above, at) = (above + 1, at + 1);
         return Err(Unclear {
-            what: format!(
-                "line {above} stands above the names of the columns, which are on line {at}"
-            ),
-            next: "take it out, or say which columns to read: --columns 1,2".into(),
+            what: format!("line {above} comes before the header on line {at}"),
+            next: "remove it, or select the columns by number: --columns 1,2".into(),
         });
     }
     Ok(Some(Table {
@@ -329,8 +327,8 @@ fn choose(cuts: &[Cut], head: usize) -> Result<&Cut, Unclear> {
         _ => {
             let shown: Vec<String> = all.iter().map(|cut| shown(cut.separator)).collect();
             return Err(Unclear {
-                what: format!("its lines can be cut at {}", shown.join(" and at ")),
-                next: "say what stands between key and value: --separator ';'".into(),
+                what: format!("the separator is ambiguous: it could be {}", shown.join(" or ")),
+                next: "specify the separator, as in --separator ';'".into(),
             });
         }
     }
@@ -338,9 +336,11 @@ fn choose(cuts: &[Cut], head: usize) -> Result<&Cut, Unclear> {
     let best = cuts.iter().max_by_key(|cut| cut.share(head).0);
     let most = |cut: &&Cut| matches!(cut.share(head), (several, filled) if 2 * several > filled);
     best.filter(most).ok_or_else(|| Unclear {
-        what: "there is no tab, comma, semicolon or | between key and value in its first lines".into(),
-        next: "write key<TAB>value lines, CSV or JSON, or name what stands between them: --separator ':'"
+        what: "there is no tab, comma, semicolon or | between key and value in its first lines"
             .into(),
+        next:
+            "use key<TAB>value lines, CSV or JSON, or specify the separator, as in --separator ':'"
+                .into(),
     })
 }
 
@@ -381,20 +381,16 @@ fn without_header(
     }
     if width > 2 {
         return Err(Unclear {
-            what: format!(
-                "it has {width} columns, and no line that calls two of them key and value"
-            ),
-            next: "say which hold key and value, by number or by name: --columns 1,2".into(),
+            what: format!("it has {width} columns and no header that names `key` and `value`"),
+            next: "select the key and value columns by number or name: --columns 1,2".into(),
         });
     }
     if let Some(first) = rows.first().filter(|_| looks_like_names(&rows)) {
         let first: Vec<&str> = names(first).collect();
         let first = first.join(",");
         return Err(Unclear {
-            what: format!("its first line, {first}, may name the columns or be a pair"),
-            next: format!(
-                "say which: --columns {first} if it names them, --columns 1,2 if it is a pair"
-            ),
+            what: format!("its first line, {first}, could be a header or data"),
+            next: format!("use --columns {first} if it is a header, --columns 1,2 if it is data"),
         });
     }
     Ok(table(0, 1, 2))
@@ -461,12 +457,12 @@ mod tests {
     #[test]
     fn what_cannot_be_known_is_asked_for() {
         for (text, what, next) in [
-            ("a,b;c\nd,e;f\n", "can be cut at `;` and at `,`", "--separator"),
+            ("a,b;c\nd,e;f\n", "could be `;` or `,`", "--separator"),
             ("a,b,c\nd,e,f\n", "has 3 columns", "--columns 1,2"),
-            ("name,price\napple,1\n", "may name the columns or be a pair", "--columns name,price"),
-            ("fruit,euro\napple,1\npear,2.5\n", "may name the columns", "--columns 1,2"),
+            ("name,price\napple,1\n", "could be a header or data", "--columns name,price"),
+            ("fruit,euro\napple,1\npear,2.5\n", "could be a header", "--columns 1,2"),
             ("apple=1\npear=2\n", "no tab, comma, semicolon or |", "--separator"),
-            ("a,b\nkey,value\nc,d\n", "line 1 stands above the names", "--columns 1,2"),
+            ("a,b\nkey,value\nc,d\n", "line 1 comes before the header", "--columns 1,2"),
         ] {
             let said = guessed(text).unwrap_err();
             let (found, hint) = said.split_once(" -> ").unwrap();
@@ -507,7 +503,7 @@ mod tests {
         assert_eq!(pair(";;"), Ok(None));
         assert_eq!(pair("key;value;note"), Ok(None), "two files, one behind the other");
         assert!(pair("apple;1;a;b").unwrap_err().contains("4 cells, not 3"));
-        assert!(pair("apple").unwrap_err().contains("1 cells between `;`"));
+        assert!(pair("apple").unwrap_err().contains("1 cells separated by `;`"));
         assert!(pair(";1").unwrap_err().contains("the key is empty"));
     }
 }

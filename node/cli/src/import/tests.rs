@@ -215,7 +215,7 @@ fn a_file_is_read_however_it_was_saved() {
             assert_eq!(stored.into_iter().collect::<Vec<_>>(), [wanted], "{number}");
         }
         let refused: [(Vec<u8>, &str, &str); 4] = [
-            (latin, "line 2: it is no UTF-8: the byte 0xe9", "--encoding"),
+            (latin, "line 2: invalid UTF-8 byte 0xe9", "--encoding"),
             (utf16(plain, u16::to_le_bytes, b""), "looks like UTF-16LE", "--encoding UTF-16LE"),
             (b"PK\x03\x04....".to_vec(), "a spreadsheet (xlsx, ods)", "save the sheet as CSV"),
             (packed(plain.as_bytes())[..20].to_vec(), "cannot be read", "check the file"),
@@ -240,6 +240,6 @@ fn when_no_server_is_there_nothing_is_claimed() {
         let url = format!("http://{nobody}");
         let failure = start(&file, &url, &["--timeout", "300ms"]).await.unwrap_err();
         assert_eq!(failure.exit, Exit::Unavailable);
-        assert!(failure.next.contains("goes on where it was"), "{failure}");
+        assert!(failure.next.contains("to resume"), "{failure}");
     });
 }

@@ -74,8 +74,8 @@ impl Kubectl {
         }
         let said = String::from_utf8_lossy(&output.stderr);
         let (exit, next) = match said.contains("(NotFound)") {
-            true => (Exit::NotFound, "see which there are: kubectl get kvc --all-namespaces"),
-            false => (Exit::Error, "see whether kubectl itself reaches it: kubectl get kvc"),
+            true => (Exit::NotFound, "list the clusters: kubectl get kvc --all-namespaces"),
+            false => (Exit::Error, "check that kubectl can reach the cluster: kubectl get kvc"),
         };
         let said = match said.trim().trim_start_matches("error: ") {
             "" => format!("kubectl {} failed: {}", words[0], output.status),
@@ -96,7 +96,10 @@ impl Kubectl {
 
     fn absent(&self, error: &std::io::Error) -> Failure {
         let program = self.program.display();
-        Failure::error(format!("{program} cannot be run: {error}"), "install kubectl, on the PATH")
+        Failure::error(
+            format!("{program} cannot be run: {error}"),
+            "install kubectl and add it to the PATH",
+        )
     }
 
     /// What it answers as JSON.
@@ -107,8 +110,8 @@ impl Kubectl {
         let answer = self.answer(&[words, &["--output=json"]].concat())?;
         serde_json::from_slice(&answer).map_err(|error| {
             Failure::error(
-                format!("kubectl {} answered no JSON: {error}", words.join(" ")),
-                "check what it answers",
+                format!("kubectl {} returned invalid JSON: {error}", words.join(" ")),
+                "run that command and check its output",
             )
         })
     }

@@ -1,4 +1,4 @@
-//! `kubectl kvasir`: this program as a plugin of kubectl, for clusters that the operator keeps.
+//! `kubectl kvasir`: the kubectl plugin for clusters that the operator manages.
 //!
 //! kubectl itself does the talking, with its contexts and logins, so whoever may use it for a cluster may use
 //! this. What is asked of a node is asked in its pod, where address and token are set.
@@ -22,7 +22,7 @@ use kubectl::Kubectl;
 /// Name under which kubectl looks for the plugin.
 const CALLED: &str = "kubectl-kvasir";
 
-/// A KVCluster from the outside: how it is, and what a person may ask of it.
+/// Inspect and manage a KVCluster.
 #[derive(Debug, Parser)]
 #[command(
     name = "kubectl-kvasir",
@@ -42,27 +42,27 @@ pub struct Plugin {
     word: Word,
 }
 
-/// Where the cluster is. What is left out is as kubectl has it.
+/// Cluster selection. Omitted options use kubectl's defaults.
 #[derive(Debug, Clone, Default, Args)]
 struct Place {
     /// Namespace of the cluster
     #[arg(short, long, global = true, value_name = "NAMESPACE")]
     namespace: Option<String>,
-    /// Context of the kubeconfig
+    /// Kubeconfig context to use
     #[arg(long, global = true, value_name = "CONTEXT")]
     context: Option<String>,
-    /// The kubeconfig
+    /// Path to the kubeconfig file
     #[arg(long, global = true, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Word {
-    /// Is my data safe now? Nodes, copies, operations
+    /// Show data safety, nodes and running operations
     Status(Asked),
-    /// Who owns how much of the ring
+    /// Show partition ownership
     Ring(Asked),
-    /// Who owns a key, and what each replica holds of it
+    /// Show a key's owners and the contents of each replica
     Where {
         /// Name of the KVCluster
         name: String,
@@ -74,17 +74,17 @@ enum Word {
         #[command(flatten)]
         how: How,
     },
-    /// Restart the nodes one after the other, while the ring is healthy
+    /// Restart the nodes one at a time while the ring is healthy
     Restart(Named),
     /// Stop all nodes and keep their volumes
     Hibernate(Named),
-    /// Bring the nodes back that hibernate stopped
+    /// Start the nodes of a hibernated cluster
     Wake(Named),
-    /// Collect what helps to find a fault into one archive, without secrets
+    /// Collect diagnostics into an archive, excluding secrets
     Report(report::Report),
 }
 
-/// What a node is asked.
+/// Arguments of a command that runs in a node's pod.
 #[derive(Debug, Args)]
 struct Asked {
     /// Name of the KVCluster
@@ -95,10 +95,10 @@ struct Asked {
 
 #[derive(Debug, Args)]
 struct How {
-    /// How the result is written: table or json
+    /// Output format: table or json
     #[arg(short, long, value_name = "FORMAT")]
     output: Option<String>,
-    /// Further options of the command, as `kvasir help` says
+    /// Additional options for the kvasir command (see `kvasir help`)
     #[arg(last = true, value_name = "OPTIONS")]
     more: Vec<String>,
 }
@@ -167,12 +167,12 @@ fn nobody_runs(kubectl: &Kubectl, name: &str) -> Failure {
         Err(failure) => failure,
         Ok(cluster) if cluster["spec"]["hibernated"] == true => Failure::new(
             Exit::Unavailable,
-            format!("{name} sleeps: its nodes are stopped"),
+            format!("{name} is hibernated: its nodes are stopped"),
             format!("kubectl kvasir wake {name}"),
         ),
         Ok(_) => Failure::new(
             Exit::Unavailable,
-            format!("no node of {name} runs"),
+            format!("no node of {name} is running"),
             format!("kubectl describe kvc {name}"),
         ),
     }
@@ -183,8 +183,8 @@ fn restart(kubectl: &Kubectl, name: &str) -> Result<ExitCode, Failure> {
     let selector = kubectl::selector(name);
     kubectl.answer(&["rollout", "restart", "statefulset", "--selector", &selector])?;
     say(&format!(
-        "the nodes of {name} restart one after the other, while the ring is healthy\n\
-         watch them: kubectl get pods -l {selector} -w"
+        "the nodes of {name} will restart one at a time while the ring is healthy\nto watch: \
+         kubectl get pods -l {selector} -w"
     ))?;
     Ok(ExitCode::SUCCESS)
 }
@@ -195,12 +195,12 @@ fn hibernate(kubectl: &Kubectl, name: &str, hibernated: bool) -> Result<ExitCode
     kubectl.answer(&["patch", "kvc", name, "--type=merge", "--patch", &patch])?;
     say(&match hibernated {
         true => format!(
-            "the nodes of {name} stop and keep their volumes\n\
-             bring them back: kubectl kvasir wake {name}"
+            "the nodes of {name} will stop and keep their volumes\nto start them again: kubectl \
+             kvasir wake {name}"
         ),
         false => format!(
-            "the nodes of {name} come back with what they had\n\
-             wait for them: kubectl wait kvc/{name} --for=condition=Ready --timeout=5m"
+            "the nodes of {name} will start from their existing volumes\nto wait: kubectl wait \
+             kvc/{name} --for=condition=Ready --timeout=5m"
         ),
     })?;
     Ok(ExitCode::SUCCESS)

@@ -23,7 +23,7 @@ const BYTES: &str = "--limit-bytes=10000000";
 /// Where the node of a pod shows its metrics.
 const ADMIN_PORT: u16 = 9098;
 /// What stands in the place of a secret.
-const LEFT_OUT: &str = "(left out)";
+const LEFT_OUT: &str = "(redacted)";
 /// Words in the names of variables whose values are secrets.
 const SECRET: [&str; 6] = ["TOKEN", "PASSWORD", "PASSWD", "SECRET", "CREDENTIAL", "KEY"];
 /// Objects that the operator makes, but for the one with the admin token.
@@ -32,14 +32,15 @@ const OBJECTS: &str = "statefulsets,pods,persistentvolumeclaims,services,configm
 
 /// Arguments of `kubectl kvasir report`.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-The archive holds the KVCluster, its objects, events, logs, the status and the metrics of each node, and the log of
-the operator. Secrets are not read, and values of variables that are called like one are left out. Look through it
-before you give it away: names, addresses and your own labels are in it.")]
+#[command(
+    after_help = "The archive contains the KVCluster, its objects and events, each node's logs, status and
+metrics, and the operator's log. Secrets are not read, and variables with secret-like names are
+redacted. Review it before sharing: it includes names, addresses and your labels."
+)]
 pub struct Report {
     /// Name of the KVCluster
     name: String,
-    /// Where to write it [default: kvasir-report-NAME.tar.gz]
+    /// Output file [default: kvasir-report-NAME.tar.gz]
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
 }
@@ -56,15 +57,15 @@ impl Report {
         let path = self.file.clone().unwrap_or_else(|| format!("{folder}.tar.gz").into());
         let failed = |error: std::io::Error| {
             let message = format!("{} cannot be written: {error}", path.display());
-            Failure::error(message, "name another file: --file")
+            Failure::error(message, "pass another file to --file")
         };
         let file = File::create_new(&path).map_err(failed)?;
         let mut archive = Archive::new(file, folder);
         let missing = archive.fill(kubectl, name, cluster).map_err(failed)?;
         archive.end().map_err(failed)?;
-        let mut told = format!("{} holds what is known of {name}", path.display());
+        let mut told = format!("wrote {} with diagnostics for {name}", path.display());
         for part in &missing {
-            told += &format!("\nnot to be had: {part}");
+            told += &format!("\nnot collected: {part}");
         }
         say(&told)?;
         Ok(Exit::Ok)

@@ -162,7 +162,7 @@ fn a_report_has_what_can_be_had_and_no_secrets() {
         found.unwrap_or_else(|| panic!("{name} is missing in {parts:?}")).1.as_str()
     };
     let objects = part("objects.json");
-    assert!(objects.contains("(left out)") && objects.contains("ZONE"), "{objects}");
+    assert!(objects.contains("(redacted)") && objects.contains("ZONE"), "{objects}");
     assert!(parts.iter().all(|(_, text)| !text.contains("hush") && !text.contains("managed")));
     let events = part("events.txt");
     assert!(events.lines().count() == 2 && !events.contains("other"), "{events}");

@@ -1,5 +1,5 @@
-//! `kvasir ring simulate`: how a cluster of this shape would balance and move as it grows and
-//! shrinks, computed by the planner of the nodes. No network, no cluster.
+//! `kvasir ring simulate`: offline simulation of balance and data movement as a cluster grows and
+//! shrinks, using the nodes' planner.
 
 mod course;
 mod plot;
@@ -22,35 +22,38 @@ use course::Shape;
   kvasir ring simulate --nodes 5..30 --replication 5 -o json
   kvasir ring simulate --nodes 3..30 --datacenters 2
 
-The cluster grows from the first number of nodes to the second by about a quarter at a time, and
-shrinks back the same way. Each step is one plan of the planner that the nodes use; the ring is cut
-in two where nodes would have less than a quarter of --partitions-per-node.
+The cluster grows from A to B nodes in steps of about 25%, then shrinks back. Each step uses the
+same planner as the nodes. The partition count doubles when nodes would have less than a quarter
+of --partitions-per-node.
 
-MOVED: partition replicas that the plan moves. LEAST: what the shares alone force, whatever the
-table. PARTNERS: with how many others a node shares partitions, in the mean and at most. 2 DIE,
-3 DIE: part of all pairs and triples of machines whose death costs a quorum of some partition,
-counted exactly. Of several data centers each has so many nodes, racks and copies; a quorum is then one
-of a data center, and pairs and triples are those within one.")]
+Columns:
+  MOVED           partition replicas that the plan moves
+  LEAST           theoretical minimum for any assignment
+  PARTNERS, MOST  mean and maximum number of peers with which a node shares partitions
+  2 DIE, 3 DIE    exact share of machine pairs and triples whose failure breaks a quorum
+
+With several data centers, nodes, racks, replicas, quorums, pairs and triples are per data
+center.")]
 pub struct Simulate {
-    /// Nodes at first and at most, in each data center: 3..1000
+    /// Initial and maximum number of nodes per data center, such as 3..1000
     #[arg(long, value_name = "A..B", value_parser = nodes)]
     pub nodes: RangeInclusive<usize>,
-    /// Partition replicas near which each node starts
+    /// Approximate initial number of partition replicas per node
     #[arg(long, value_name = "COUNT", default_value_t = 64, value_parser = clap::value_parser!(u32).range(4..=4096))]
     pub partitions_per_node: u32,
-    /// Data centers, of as many nodes, racks and copies each
+    /// Number of identical data centers
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=16))]
     pub datacenters: u32,
-    /// Racks over which the nodes of a data center are spread
+    /// Number of racks per data center
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub racks: u32,
-    /// Copies of every partition in each data center (N)
+    /// Replication factor per data center
     #[arg(long, value_name = "COUNT", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=16))]
     pub replication: u32,
-    /// Draw the figures into this file
+    /// Plot the results to this SVG file
     #[arg(long, value_name = "FILE")]
     pub svg: Option<PathBuf>,
-    /// How the result is written
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     pub output: Format,
 }
@@ -61,7 +64,8 @@ const NODES_MAX: usize = 2_000;
 /// Reads `A..B`.
 fn nodes(text: &str) -> Result<RangeInclusive<usize>, String> {
     let (first, most) = text.split_once("..").ok_or("expected two numbers: 3..1000")?;
-    let number = |text: &str| text.parse::<usize>().map_err(|_| format!("`{text}` is no number"));
+    let number =
+        |text: &str| text.parse::<usize>().map_err(|_| format!("`{text}` is not a number"));
     let (first, most) = (number(first)?, number(most)?);
     if first == 0 || first > most || most > NODES_MAX {
         return Err(format!("expected 1 to {NODES_MAX} nodes, the smaller number first"));
@@ -82,10 +86,10 @@ pub fn simulate(arguments: &Simulate) -> Result<Exit, Failure> {
     if shape.most * shape.datacenters > NODES_MAX {
         let what =
             format!("{} data centers of {} nodes are too many", shape.datacenters, shape.most);
-        return Err(Failure::usage(what, format!("ask for at most {NODES_MAX} nodes in all")));
+        return Err(Failure::usage(what, format!("simulate at most {NODES_MAX} nodes in total")));
     }
     let steps = course::run(&shape).map_err(|reason| {
-        Failure::usage(reason, "start with at least as many nodes as there are copies")
+        Failure::usage(reason, "start with at least as many nodes as the replication factor")
     })?;
     if let Some(file) = &arguments.svg {
         let svg = plot::svg(&shape, &steps);
@@ -94,7 +98,7 @@ pub fn simulate(arguments: &Simulate) -> Result<Exit, Failure> {
         std::fs::write(file, svg).map_err(|error| {
             Failure::error(
                 format!("{} cannot be written: {error}", file.display()),
-                "name another file with --svg",
+                "pass another file to --svg",
             )
         })?;
     }

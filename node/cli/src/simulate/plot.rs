@@ -136,7 +136,7 @@ fn panels(steps: &[Step]) -> [Panel; 4] {
     [
         Panel {
             title: "Load",
-            note: "partition replicas of the fullest node, the mean being 1".into(),
+            note: "partition replicas on the fullest node, relative to the mean".into(),
             scale: Scale::Linear(1.0, fullest * 1.01),
             write: ratio,
             figures: vec![Figure { label: "", width: 2.5, of: |step| Some(step.fullest()) }],
@@ -144,15 +144,15 @@ fn panels(steps: &[Step]) -> [Panel; 4] {
         },
         Panel {
             title: "Movement",
-            note: "replicas moved in a step, what the shares alone force being 1".into(),
+            note: "replicas moved per step, relative to the theoretical minimum".into(),
             scale: Scale::Linear(1.0, excess * 1.01),
             write: ratio,
             figures: vec![Figure { label: "", width: 2.5, of: Step::excess }],
-            mark: Some((1.05, "bound 1.05")),
+            mark: Some((1.05, "limit 1.05")),
         },
         Panel {
             title: "Scatter",
-            note: "with how many others a node shares partitions".into(),
+            note: "number of peers with which a node shares partitions".into(),
             scale: Scale::Linear(0.0, partners * 1.05),
             write: |value| format!("{value:.0}"),
             figures: vec![
@@ -163,11 +163,11 @@ fn panels(steps: &[Step]) -> [Panel; 4] {
                 },
                 Figure { label: "mean", width: 2.5, of: |s| Some(s.measures.partners_mean) },
             ],
-            mark: Some((16.0, "aim 16")),
+            mark: Some((16.0, "target 16")),
         },
         Panel {
             title: "Risk",
-            note: "chance that machines that die together cost a quorum of some partition".into(),
+            note: "probability that simultaneous machine failures break a quorum".into(),
             scale: Scale::Log(10f64.powf(lowest.log10().floor()), 1.0),
             write: percent,
             figures: vec![

@@ -1,4 +1,4 @@
-//! The figures of a simulation as a table and as JSON.
+//! Renders simulation results as a table or as JSON.
 
 use serde_json::{Value, json};
 
@@ -56,8 +56,8 @@ pub fn sentence(shape: &Shape) -> String {
         count => format!("{count} data centers, each of "),
     };
     format!(
-        "{each}{first} to {most} nodes and back, {replication} copies, {racks} racks, near {per_node} \
-         partition replicas per node at first"
+        "{each}{first} to {most} nodes and back, {replication} replicas, {racks} racks, \
+         initially about {per_node} partition replicas per node"
     )
 }
 

@@ -26,7 +26,7 @@ impl Folder {
     pub fn open(path: &Path, make: bool) -> Result<Self, Failure> {
         if make {
             // With the folder for removed backups, for which a full disk would have no room.
-            folders(&path.join(REMOVED)).map_err(|error| failed(path, "made", &error))?;
+            folders(&path.join(REMOVED)).map_err(|error| failed(path, "created", &error))?;
         }
         match fs::metadata(path) {
             Ok(found) if found.is_dir() => Ok(Self(path.to_owned())),
@@ -123,7 +123,8 @@ impl Folder {
 }
 
 fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let folder = path.parent().ok_or_else(|| io::Error::other("it has no folder"))?;
+    let folder =
+        path.parent().ok_or_else(|| io::Error::other("the path has no parent directory"))?;
     folders(folder)?;
     // Two commands may write the same file at once.
     let prefix = beside(path.file_name().unwrap_or_default().as_ref(), PARTIAL);
@@ -146,16 +147,16 @@ fn folders(path: &Path) -> io::Result<()> {
 fn missing(path: &Path, why: &str) -> Failure {
     Failure::usage(
         format!("{} {why}", path.display()),
-        "name the folder that `kvasir backup create` wrote to, or s3://BUCKET/PREFIX",
+        "specify the directory that `kvasir backup create` wrote to, or s3://BUCKET/PREFIX",
     )
 }
 
 fn failed(path: &Path, what: &str, error: &io::Error) -> Failure {
     let next = match error.kind() {
         ErrorKind::StorageFull => {
-            "make room on the disk of the folder; the same command goes on where it was"
+            "free disk space at the destination, then run the same command to resume"
         }
-        _ => "check the folder and who may use it; the same command goes on where it was",
+        _ => "check the directory and its permissions, then run the same command to resume",
     };
     Failure::error(format!("{} cannot be {what}: {error}", path.display()), next)
 }

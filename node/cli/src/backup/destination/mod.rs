@@ -1,7 +1,7 @@
-//! Where backups lie: a folder, or a bucket of an S3-compatible storage.
+//! Backup destinations: a directory or an S3-compatible bucket.
 //!
-//! A place holds files by names with `/` in them. What is put there is there whole or not at all, and lasts once `put` is
-//! over. Nothing is ever changed in place: a file of the same name is replaced.
+//! A destination stores files under `/`-separated names. A `put` is atomic, and durable once it
+//! returns. Files are never modified in place, only replaced.
 
 #[cfg(test)]
 pub mod fake;
@@ -52,18 +52,18 @@ impl FromStr for PlaceName {
         if let Some(rest) = text.strip_prefix("s3://") {
             let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
             if bucket.is_empty() {
-                return Err("it names no bucket: s3://BUCKET/PREFIX".into());
+                return Err("the bucket is missing: use s3://BUCKET/PREFIX".into());
             }
             let prefix = prefix.trim_matches('/').to_owned();
             return Ok(Self::S3 { bucket: bucket.to_owned(), prefix });
         }
         match text.split_once("://") {
             Some((scheme, _)) => Err(format!(
-                "{scheme} is not known: name a folder, or s3://BUCKET/PREFIX with AWS_ENDPOINT_URL for any storage that \
-                 speaks S3"
+                "unsupported scheme {scheme}: use a directory, or s3://BUCKET/PREFIX (with \
+                 AWS_ENDPOINT_URL for S3-compatible storage)"
             )),
             None if text.is_empty() => {
-                Err("it is empty: name a folder, or s3://BUCKET/PREFIX".into())
+                Err("the destination is empty: use a directory or s3://BUCKET/PREFIX".into())
             }
             None => Ok(Self::Folder(text.into())),
         }
@@ -163,8 +163,8 @@ mod tests {
         assert_eq!(read("s3://b"), s3("b", ""));
         assert_eq!(read("s3://b/"), s3("b", ""));
         assert_eq!(read("s3://b/a/c/"), s3("b", "a/c"));
-        assert!(read("s3:///a").unwrap_err().contains("no bucket"));
-        assert!(read("gs://b/a").unwrap_err().contains("gs is not known"));
+        assert!(read("s3:///a").unwrap_err().contains("bucket is missing"));
+        assert!(read("gs://b/a").unwrap_err().contains("unsupported scheme gs"));
         assert!(read("").unwrap_err().contains("empty"));
     }
 }

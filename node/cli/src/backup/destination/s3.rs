@@ -65,10 +65,7 @@ impl Storage {
         // Ceph names the bucket of another tenant `tenant:bucket`.
         if !bucket.split(':').all(settings::is_name) {
             let next = "a bucket name has letters, digits, `-` and `.`: s3://BUCKET/PREFIX";
-            return Err(Failure::usage(
-                format!("`{bucket}` is not the name of an S3 bucket"),
-                next,
-            ));
+            return Err(Failure::usage(format!("`{bucket}` is not a valid S3 bucket name"), next));
         }
         // Not every storage knows how to remove several at once.
         let builder = builder.with_bucket_name(bucket).with_disable_bulk_delete(true);
@@ -149,19 +146,20 @@ fn advice(cause: &str, is_untrusted: bool) -> (Exit, &'static str) {
     let next = if has(&["the proxy ", "status code: 407"]) {
         "check HTTPS_PROXY, HTTP_PROXY and NO_PROXY"
     } else if is_untrusted {
-        "check the scheme and host of AWS_ENDPOINT_URL; name a private CA by AWS_CA_BUNDLE"
+        "check the scheme and host of AWS_ENDPOINT_URL; for a private CA, set AWS_CA_BUNDLE"
     } else if has(&["redirect", "status code: 30", "AuthorizationHeaderMalformed"]) {
         "set AWS_REGION or AWS_ENDPOINT_URL to where the bucket is: redirects are not followed"
     } else if has(&["RequestTimeTooSkewed"]) {
-        "set the clock of this machine"
+        "correct this machine's clock"
     } else if has(&["status code: 401", "status code: 403", "ExpiredToken", "InvalidToken"]) {
-        "check whose keys are set (AWS_ACCESS_KEY_ID, AWS_PROFILE), and what they may do in this bucket"
+        "check the credentials (AWS_ACCESS_KEY_ID, AWS_PROFILE) and their permissions on this \
+         bucket"
     } else if has(&["status code: 404"]) {
         "create the bucket first, or correct its name"
     } else {
         return (
             Exit::Unavailable,
-            "check that the storage is up, and AWS_ENDPOINT_URL; then run the command again",
+            "check AWS_ENDPOINT_URL and that the storage is up, then run the command again",
         );
     };
     let passes = has(&["the proxy "]) && !is_untrusted;
@@ -244,7 +242,7 @@ mod tests {
         let before = *fake.requests.lock().unwrap();
         let refused = storage(&endpoint, PATIENCE).get("f").await.unwrap_err();
         assert_eq!((refused.exit, *fake.requests.lock().unwrap()), (Exit::Error, before + 1));
-        assert!(refused.next.contains("whose keys"), "{refused}");
+        assert!(refused.next.contains("check the credentials"), "{refused}");
         assert!(fake.files.lock().unwrap().is_empty());
     }
 
@@ -273,7 +271,7 @@ mod tests {
         let endpoint = fake.start().await;
         let storage = open(&endpoint, ("b", ""), &[]).await.unwrap();
         for (fate, exit, advice) in [
-            (Fate::Refused(403), Exit::Error, "whose keys"),
+            (Fate::Refused(403), Exit::Error, "check the credentials"),
             (Fate::Refused(404), Exit::Error, "create the bucket"),
             (Fate::Refused(301), Exit::Error, "AWS_REGION"),
             (Fate::Silent, Exit::Unavailable, "is up"),

@@ -12,8 +12,8 @@ use super::profile::{self, Profile};
 use crate::failure::Failure;
 
 /// What to do where something about the storage is missing.
-pub const ADVICE: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name a profile of ~/.aws by AWS_PROFILE; \
-                          AWS_REGION and AWS_ENDPOINT_URL say where the storage is";
+pub const ADVICE: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or select a profile in ~/.aws with \
+     AWS_PROFILE; AWS_REGION and AWS_ENDPOINT_URL select the endpoint";
 
 /// Environment variables, trimmed: a Secret made from a file often ends in a newline. Empty ones count as unset.
 pub struct Environment(BTreeMap<String, String>);
@@ -141,7 +141,8 @@ fn check_keys(name: &str, profile: &Profile) -> Result<(), Failure> {
         ),
         None => Failure::usage(
             format!(
-                "no S3 credentials: AWS_ACCESS_KEY_ID is not set, and there are no keys of the profile `{name}`"
+                "no S3 credentials: AWS_ACCESS_KEY_ID is not set, and the profile `{name}` has \
+                 no keys"
             ),
             ADVICE,
         ),
@@ -247,7 +248,7 @@ mod tests {
         assert!(
             load(&[("AWS_PROFILE", "empty")])
                 .unwrap_err()
-                .contains("no keys of the profile `empty`")
+                .contains("the profile `empty` has no keys")
         );
         assert!(load(&[("AWS_PROFILE", "sso")]).unwrap_err().contains("sso_session"));
         assert!(load(&[("HOME", "/none")]).is_err(), "and nobody else is asked");

@@ -56,11 +56,14 @@ impl Connector {
     ) -> Result<Self, Failure> {
         let tls = match authorities {
             None => Tls::of_the_web().map_err(|error| {
-                Failure::error(error.to_string(), "name the CAs in a PEM file by AWS_CA_BUNDLE")
+                Failure::error(
+                    error.to_string(),
+                    "set AWS_CA_BUNDLE to a PEM file of CA certificates",
+                )
             })?,
             Some(path) => Tls::new(&pem("AWS_CA_BUNDLE", path.as_ref())?, None).map_err(|why| {
                 let message = format!("the CAs in {path} cannot be used: {why}");
-                Failure::usage(message, "name a PEM file by AWS_CA_BUNDLE")
+                Failure::usage(message, "set AWS_CA_BUNDLE to a PEM file of CA certificates")
             })?,
         };
         Ok(Self {
@@ -130,13 +133,13 @@ impl Connector {
         let (server, connections) = (proxy::address(&head.uri), self.to(&head.uri, proxy.clone()));
         let limit = if head.uri.path().ends_with(".gz") { self.transfer } else { self.attempt };
         let host = HeaderValue::from_str(authority.as_str());
-        head.headers.insert(HOST, host.map_err(|_| unusable("the host is no text"))?);
+        head.headers.insert(HOST, host.map_err(|_| unusable("invalid host name"))?);
         if let Some(proxy) = proxy.filter(|_| plain) {
             head.headers
                 .extend(proxy.basic_auth().map(|value| (PROXY_AUTHORIZATION, value.clone())));
         } else {
             let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
-            head.uri = path.parse().map_err(|_| unusable("the path is none"))?;
+            head.uri = path.parse().map_err(|_| unusable("invalid request path"))?;
         }
         let request = Request::from_parts(head, Full::new(body));
         let answer = connections.exchange(request, Instant::now() + limit).await;

@@ -28,30 +28,32 @@ pub(super) async fn tell_of(cluster: &mut Cluster) -> Result<(), Failure> {
     let (nodes, wanted) = (cluster.numbers().len(), 2 * (copies / 2 + 1));
     if nodes < wanted {
         return Err(Failure::usage(
-            format!("for two sides that can both count there must be {wanted} nodes"),
+            format!(
+                "this lesson needs {wanted} nodes so that both sides of the partition accept \
+                 writes"
+            ),
             format!("type `add` {} times, then `lesson counters`", wanted - nodes),
         ));
     }
     let first = first(cluster);
-    tell("1. A counter stands at 10. Over HTTP a write can wait for every copy of it.\n");
+    tell("1. Set a counter to 10. An HTTP write with w=all waits for every replica.\n");
     show(cluster, first, &format!("SET {KEY} 10"), |answer| answer == "OK").await?;
     let target = format!("/v1/kv/redis-{DATABASE}/{KEY}?w=all");
     let reply = expect(ask(cluster, first, Method::PUT, target, None, "10").await?, 204)?;
     let (one, other) = two_owners(cluster, &reply)?;
-    tell("\n2. The network breaks. Both sides count on, through any Redis client.\n");
+    tell("\n2. Partition the network. Redis clients increment the counter on both sides.\n");
     part(cluster, &halves(&cluster.numbers(), one, other)).await;
     tell("");
     let is_number = |answer: &str| answer.parse::<i64>().is_ok();
     show(cluster, one, &format!("INCRBY {KEY} 3"), is_number).await?;
     show(cluster, other, &format!("INCRBY {KEY} 4"), is_number).await?;
-    tell(
-        "\n3. The network heals. Neither side had heard of the other, and both counted: 10 + 3 + 4.\n",
-    );
+    tell("\n3. Heal the partition. Both concurrent increments are kept: 10 + 3 + 4.\n");
     heal(cluster).await?;
     tell("");
     show(cluster, other, &format!("GET {KEY}"), |answer| answer == "17").await?;
     tell(
-        "\nA copy keeps how much was counted where, so copies add up in whatever order they meet.",
+        "\nA counter tracks increments by their origin, so replicas merge to the same sum in any \
+         order.",
     );
     Ok(())
 }
@@ -93,7 +95,7 @@ async fn show(
         }
         let again = answer.starts_with("-TRYAGAIN") || answer.parse::<i64>().is_ok();
         if !again || Instant::now() >= until {
-            return Err(went_otherwise(&format!("node {number} answered `{answer}`")));
+            return Err(went_otherwise(&format!("node {number} replied `{answer}`")));
         }
         sleep(PAUSE).await;
     }

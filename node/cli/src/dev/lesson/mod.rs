@@ -1,4 +1,4 @@
-//! Stories that `kvasir dev` tells by doing them: each step is a request that anyone can send again.
+//! Guided scenarios for `kvasir dev`. Each step is a request that the user can repeat.
 
 mod counters;
 mod siblings;
@@ -27,7 +27,7 @@ const CONTEXT: &str = "x-kvasir-context";
 /// Plays a lesson on a whole network, and leaves a whole one.
 pub(super) async fn play(cluster: &mut Cluster, lesson: Lesson) -> Result<(), Failure> {
     if !cluster.links().are_whole() {
-        return Err(Failure::usage("the links are cut or slow already", "type `heal` first"));
+        return Err(Failure::usage("a network partition or delay is active", "type `heal` first"));
     }
     all_run(cluster, &format!("lesson {}", lesson.word()))?;
     let told = match lesson {
@@ -46,7 +46,7 @@ pub(super) fn all_run(cluster: &Cluster, then: &str) -> Result<(), Failure> {
     match cluster.numbers().into_iter().find(stands) {
         None => Ok(()),
         Some(number) => Err(Failure::usage(
-            format!("node {number} does not run"),
+            format!("node {number} is not running"),
             format!("`start {number}` or `resume {number}`, then `{then}`"),
         )),
     }
@@ -62,7 +62,7 @@ fn two_owners(cluster: &Cluster, written: &Reply) -> Result<(usize, usize), Fail
     match owners(cluster, written).as_slice() {
         &[one, other, ..] => Ok((one, other)),
         _ => Err(Failure::usage(
-            "this cluster keeps one copy, so nobody can disagree",
+            "this lesson needs a replication factor of at least 2",
             "kvasir dev --nodes 3",
         )),
     }
@@ -78,7 +78,7 @@ async fn ask(
     body: &'static str,
 ) -> Result<Reply, Failure> {
     let url = cluster.nodes[number].plan.http_url();
-    let with = token.map_or("", |_| " -H \"X-Kvasir-Context: $TOKEN\"");
+    let with = token.map_or("", |_| " -H \"X-Kvasir-Context: $CONTEXT\"");
     tell(&match method {
         Method::PUT => format!("   $ curl -X PUT '{url}{target}'{with} -d '{body}'"),
         _ => format!("   $ curl '{url}{target}'"),
@@ -113,7 +113,7 @@ fn in_words(cluster: &Cluster, reply: &Reply) -> String {
             let values: Vec<String> = values.iter().filter_map(text).collect();
             format!("300, {} values: {}", values.len(), values.join(" and "))
         }
-        404 => "404: nothing yet".to_owned(),
+        404 => "404: not found".to_owned(),
         status => format!("{status}: {}", String::from_utf8_lossy(&reply.body).trim()),
     }
 }
@@ -134,5 +134,5 @@ fn expect(reply: Reply, status: u16) -> Result<Reply, Failure> {
 }
 
 fn went_otherwise(what: &str) -> Failure {
-    Failure::new(Exit::Error, what, "look at `status`; the story can be told again")
+    Failure::new(Exit::Error, what, "check `status`, then run the lesson again")
 }

@@ -16,31 +16,34 @@ fn cart(query: &str) -> String {
 
 pub(super) async fn tell_of(cluster: &mut Cluster) -> Result<(), Failure> {
     let first = first(cluster);
-    tell("1. Everyone agrees on what is in the cart.\n");
+    tell("1. Write a cart to all replicas.\n");
     let old = ask(cluster, first, Method::GET, cart("r=all"), None, "").await?;
     let reply =
         ask(cluster, first, Method::PUT, cart("w=all"), old.header(CONTEXT), "milk").await?;
     let reply = expect(reply, 204)?;
     let token = reply.header(CONTEXT);
     let (one, other) = two_owners(cluster, &reply)?;
-    tell("\n2. The network breaks. Both sides go on, each with what it has (w=1).\n");
+    tell("\n2. Partition the network. Both sides keep accepting writes (w=1).\n");
     let mut rest = cluster.numbers();
     rest.remove(&one);
     part(cluster, &[BTreeSet::from([one]), rest]).await;
     expect(ask(cluster, one, Method::PUT, cart("w=1"), token, "milk, bread").await?, 204)?;
     expect(ask(cluster, other, Method::PUT, cart("w=1"), token, "milk, eggs").await?, 204)?;
-    tell("\n   Each side reads its own.\n");
+    tell("\n   Each side reads its own write.\n");
     expect(ask(cluster, one, Method::GET, cart("r=1"), None, "").await?, 200)?;
     expect(ask(cluster, other, Method::GET, cart("r=1"), None, "").await?, 200)?;
-    tell("\n3. The network heals. Neither write saw the other, so neither is thrown away:");
-    tell("   the cart has two siblings, and the client is given both.\n");
+    tell("\n3. Heal the partition. The writes were concurrent, so both are kept:");
+    tell("   the cart has two siblings, and a read returns both.\n");
     heal(cluster).await?;
     let conflict = expect(ask(cluster, other, Method::GET, cart("r=all"), None, "").await?, 300)?;
-    tell("\n4. The client merges them and writes the result with the token of what it read.\n");
+    tell("\n4. Merge the siblings and write the result with the causal context of that read.\n");
     let merged = "milk, bread, eggs";
     let token = conflict.header(CONTEXT);
     expect(ask(cluster, one, Method::PUT, cart("w=all"), token, merged).await?, 204)?;
     expect(ask(cluster, other, Method::GET, cart("r=all"), None, "").await?, 200)?;
-    tell("\nThe token says what a write has seen: those values it replaces, all others it leaves.");
+    tell(
+        "\nA write replaces the values that its causal context covers. Any others remain as \
+         siblings.",
+    );
     Ok(())
 }
