@@ -7,7 +7,7 @@ use kvasir_core::access::Rights;
 use kvasir_core::version::{Only, What};
 
 use super::codec::Answer;
-use super::keys::Planned;
+use super::command::Planned;
 use super::run::bucket;
 use crate::edge::access::refusal::{Reason, Refusal};
 use crate::edge::access::{Access, Wish};

@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::codec::Answer;
-use super::keys::Planned;
+use super::command::Planned;
 use crate::backpressure::{Permit, Unread};
 use crate::coordinator::{Caller, Coordinator, Few, KeysRequest, RequestError};
 use crate::edge::admission::Gate;

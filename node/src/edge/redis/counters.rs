@@ -5,9 +5,7 @@ use kvasir_core::version::number::Fraction;
 use kvasir_core::version::{Kind, Only, Told, What, Wrong};
 
 use super::codec::Answer;
-use super::keys::{Planned, error, integer, look, number, one, refused};
-
-type Understood = Result<Planned, Answer>;
+use super::command::{Understood, error, integer, look, number, one, refused};
 
 /// The number afterwards, as a whole number or as text.
 fn sum(told: Told, in_hash: bool, whole: bool) -> Answer {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kvasir_core::version::{Kind, Only, Step, Told, What};
 
 use super::codec::Answer;
-use super::keys::{Planned, error, integer, look, number, one, planned};
+use super::command::{Planned, error, integer, look, number, one, planned};
 
 /// What a key takes beside its name and what it holds, and a part of it.
 const KEY_BYTES: usize = 64;

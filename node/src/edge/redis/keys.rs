@@ -1,49 +1,12 @@
-//! Commands on keys, each as steps and the answer that is made of what they tell.
+//! String commands, and commands on keys of any type.
 
 use bytes::Bytes;
-use kvasir_core::version::{Kind, Only, Step, Told, Until, What, Wrong, number::integer as whole};
+use kvasir_core::version::{Kind, Only, Step, Told, Until, What, Wrong};
 
 use super::codec::Answer;
+use super::command::{Understood, error, integer, look, number, one, planned, refused, syntax};
+use super::ttl::moment;
 use crate::coordinator::Few;
-
-/// A command that was understood.
-pub struct Planned {
-    /// What it does, in order: a key each time.
-    pub steps: Few<(Bytes, Step)>,
-    /// The answer, of as many as there are steps.
-    pub answer: Box<dyn FnOnce(Few<Told>) -> Answer>,
-}
-
-type Understood = Result<Planned, Answer>;
-
-pub(super) fn error<T>(text: &str) -> Result<T, Answer> {
-    Err(Answer::Error(text.to_string()))
-}
-
-pub(super) fn syntax<T>() -> Result<T, Answer> {
-    error("ERR syntax error")
-}
-
-/// A whole number, as Redis writes them.
-pub fn integer(text: &[u8]) -> Result<i64, Answer> {
-    whole(text).map_or_else(|| error("ERR value is not an integer or out of range"), Ok)
-}
-
-pub(super) fn planned(
-    steps: Few<(Bytes, Step)>,
-    answer: impl FnOnce(Few<Told>) -> Answer + 'static,
-) -> Understood {
-    Ok(Planned { steps, answer: Box::new(answer) })
-}
-
-pub(super) fn one(
-    key: &Bytes,
-    (what, only, shows): (What, Only, bool),
-    answer: impl FnOnce(Told) -> Answer + 'static,
-) -> Understood {
-    let steps = Few::from([(key.clone(), Step { what, only, shows })]);
-    planned(steps, |told| told.into_iter().next().map_or(Answer::Nothing, answer))
-}
 
 /// The same for a command on strings.
 fn text(
@@ -55,32 +18,6 @@ fn text(
         Some(Kind::Hash | Kind::Set) => refused(Wrong::Type),
         _ => answer(told),
     })
-}
-
-/// What a client is told of a key that does not allow the command.
-pub(super) fn refused(wrong: Wrong) -> Answer {
-    Answer::Error(
-        match wrong {
-            Wrong::Type => "WRONGTYPE Operation against a key holding the wrong kind of value",
-            Wrong::Number => "ERR value is not an integer or out of range",
-            Wrong::Fraction => "ERR value is not a valid float",
-            Wrong::Overflow => "ERR increment or decrement would overflow",
-            Wrong::Endless => "ERR increment would produce NaN or Infinity",
-            Wrong::Length => "ERR string exceeds maximum allowed size",
-            Wrong::Size => {
-                "ERR a hash or set is limited to 1 MiB. try: split it across several keys"
-            }
-        }
-        .to_string(),
-    )
-}
-
-pub(super) fn look(shows: bool) -> (What, Only, bool) {
-    (What::Look, Only::Always, shows)
-}
-
-pub(super) fn number(number: impl Into<i64>) -> Answer {
-    Answer::Number(number.into())
 }
 
 /// Reads one value.
@@ -139,57 +76,6 @@ pub fn name(kind: Option<Kind>) -> &'static str {
         Some(Kind::Text) => "string",
         Some(Kind::Hash) => "hash",
         Some(Kind::Set) => "set",
-    }
-}
-
-/// How long a key lives still, or until when, in this many milliseconds.
-fn life(key: &Bytes, unit_ms: u64, now_ms: Option<u64>) -> Understood {
-    one(key, look(false), move |told| match (told.present, told.ends_ms) {
-        (false, _) => number(-2),
-        (true, None) => number(-1),
-        (true, Some(at)) => {
-            let left = at.saturating_sub(now_ms.unwrap_or(0));
-            let rounded = if now_ms.is_some() { left + unit_ms / 2 } else { left };
-            number((rounded / unit_ms) as i64)
-        }
-    })
-}
-
-/// Seconds left.
-pub fn ttl(args: &[Bytes], now_ms: u64) -> Understood {
-    life(&args[1], 1_000, Some(now_ms))
-}
-
-/// Milliseconds left.
-pub fn pttl(args: &[Bytes], now_ms: u64) -> Understood {
-    life(&args[1], 1, Some(now_ms))
-}
-
-/// The second at which a key ends.
-pub fn expiretime(args: &[Bytes], _: u64) -> Understood {
-    life(&args[1], 1_000, None)
-}
-
-/// The millisecond at which it does.
-pub fn pexpiretime(args: &[Bytes], _: u64) -> Understood {
-    life(&args[1], 1, None)
-}
-
-/// The moment that an option of a life names.
-fn moment(word: &[u8], text: &[u8], command: &str, now_ms: u64) -> Result<Until, Answer> {
-    let given = integer(text)?;
-    let invalid = || error(&format!("ERR invalid expire time in '{command}' command"));
-    let (unit, from) = match word {
-        b"EX" => (1_000, now_ms),
-        b"PX" => (1, now_ms),
-        b"EXAT" => (1_000, 0),
-        _ => (1, 0),
-    };
-    let at = u64::try_from(given).ok().filter(|given| *given > 0);
-    let at = at.and_then(|given| given.checked_mul(unit)?.checked_add(from));
-    match at.filter(|at| i64::try_from(*at).is_ok()) {
-        Some(at) => Ok(Until::Time(at)),
-        None => invalid(),
     }
 }
 
@@ -319,69 +205,4 @@ pub fn setrange(args: &[Bytes], _: u64) -> Understood {
 pub fn del(args: &[Bytes], _: u64) -> Understood {
     let step = Step { what: What::Delete, only: Only::Always, shows: false };
     planned(args[1..].iter().map(|key| (key.clone(), step.clone())).collect(), present)
-}
-
-/// Which keys the options of EXPIRE mean.
-fn only(options: &[Bytes]) -> Result<Only, Answer> {
-    let mut chosen = [false; 4];
-    for option in options {
-        let place =
-            [&b"NX"[..], b"XX", b"GT", b"LT"].iter().position(|w| option.eq_ignore_ascii_case(w));
-        let Some(place) = place else {
-            return error(&format!("ERR Unsupported option {}", String::from_utf8_lossy(option)));
-        };
-        chosen[place] = true;
-    }
-    Ok(match chosen {
-        [true, false, false, false] => Only::Endless,
-        [true, ..] => {
-            return error("ERR NX and XX, GT or LT options at the same time are not compatible");
-        }
-        [_, _, true, true] => {
-            return error("ERR GT and LT options at the same time are not compatible");
-        }
-        // One that lives for ever would never live longer.
-        [_, _, true, _] => Only::Later,
-        [_, true, _, true] => Only::EndingEarlier,
-        [_, _, _, true] => Only::Earlier,
-        [_, true, ..] => Only::Ending,
-        _ => Only::Present,
-    })
-}
-
-fn expire_in(args: &[Bytes], word: &[u8], command: &str, now_ms: u64) -> Understood {
-    let only = only(&args[3..])?;
-    // A moment that is over deletes the key, if it can be counted in milliseconds.
-    let until = match integer(&args[2])? {
-        given @ ..=0 if word.starts_with(b"P") || given.checked_mul(1_000).is_some() => {
-            Until::Time(0)
-        }
-        _ => moment(word, &args[2], command, now_ms)?,
-    };
-    one(&args[1], (What::Live(until), only, false), |told| number(told.done))
-}
-
-/// Has a key end after some seconds.
-pub fn expire(args: &[Bytes], now_ms: u64) -> Understood {
-    expire_in(args, b"EX", "expire", now_ms)
-}
-
-/// Has a key end after some milliseconds.
-pub fn pexpire(args: &[Bytes], now_ms: u64) -> Understood {
-    expire_in(args, b"PX", "pexpire", now_ms)
-}
-
-/// Has a key end at a second.
-pub fn expireat(args: &[Bytes], now_ms: u64) -> Understood {
-    expire_in(args, b"EXAT", "expireat", now_ms)
-}
-
-/// Has a key end at a millisecond.
-pub fn pexpireat(args: &[Bytes], now_ms: u64) -> Understood {
-    expire_in(args, b"PXAT", "pexpireat", now_ms)
-}
-
-/// Has a key live for ever.
-pub fn persist(args: &[Bytes], _: u64) -> Understood {
-    one(&args[1], (What::Live(Until::Ever), Only::Ending, false), |told| number(told.done))
 }

@@ -1,8 +1,8 @@
 //! The Redis protocol (RESP) server: strings, counters, hashes, sets, TTLs and connection setup.
 //!
 //! [`codec`] parses commands and encodes replies; [`table`] lists the commands. A command on keys
-//! becomes steps ([`keys`], [`counters`], [`parts`], [`introspection`]), which the coordinator
-//! applies to the result of a quorum read. Commands that arrive together, or form one transaction,
+//! becomes steps ([`keys`], [`counters`], [`hash`], [`set`], [`ttl`], [`introspection`]), which
+//! the coordinator applies to the result of a quorum read. Commands that arrive together, or form one transaction,
 //! produce one write per key ([`batching`]). [`session`] holds a connection's state, [`auth`]
 //! authenticates it, [`info`] describes the server, [`scan`] iterates over keys, and [`server`]
 //! accepts connections.
@@ -13,19 +13,23 @@
 pub mod auth;
 pub mod batching;
 pub mod codec;
+mod collection;
+pub mod command;
 pub mod counters;
 pub mod glob;
+pub mod hash;
 pub mod info;
 pub mod introspection;
 pub mod keys;
-pub mod parts;
 pub mod reply_buffer;
 pub mod run;
 pub mod scan;
 pub mod server;
 pub mod session;
+pub mod set;
 pub mod stats;
 pub mod table;
+pub mod ttl;
 pub mod unsupported;
 
 #[cfg(test)]

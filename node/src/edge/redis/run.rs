@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::batching::Gather;
 use super::codec::Answer;
+use super::command::Planned;
 use super::info::About;
-use super::keys::Planned;
 use super::stats::RedisStats;
 use crate::backpressure::{Permit, Unread};
 use crate::coordinator::{Coordinator, RequestError, needs_0_3};

@@ -9,7 +9,7 @@ use kvasir_core::ring::DATABASES;
 
 use super::auth::{Caller, rights};
 use super::codec::Answer;
-use super::keys::{Planned, integer};
+use super::command::{Planned, integer};
 use super::reply_buffer::Out;
 use super::run::{Port, Sent};
 use super::table::{Command, Run, find};

@@ -1,0 +1,72 @@
+//! A parsed command: its steps on keys, and how their results become a reply.
+
+use bytes::Bytes;
+use kvasir_core::version::{Only, Step, Told, What, Wrong, number::integer as whole};
+
+use super::codec::Answer;
+use crate::coordinator::Few;
+
+/// A command that was understood.
+pub struct Planned {
+    /// What it does, in order: a key each time.
+    pub steps: Few<(Bytes, Step)>,
+    /// The answer, of as many as there are steps.
+    pub answer: Box<dyn FnOnce(Few<Told>) -> Answer>,
+}
+
+pub(super) type Understood = Result<Planned, Answer>;
+
+pub(super) fn error<T>(text: &str) -> Result<T, Answer> {
+    Err(Answer::Error(text.to_string()))
+}
+
+pub(super) fn syntax<T>() -> Result<T, Answer> {
+    error("ERR syntax error")
+}
+
+/// A whole number, as Redis writes them.
+pub fn integer(text: &[u8]) -> Result<i64, Answer> {
+    whole(text).map_or_else(|| error("ERR value is not an integer or out of range"), Ok)
+}
+
+pub(super) fn planned(
+    steps: Few<(Bytes, Step)>,
+    answer: impl FnOnce(Few<Told>) -> Answer + 'static,
+) -> Understood {
+    Ok(Planned { steps, answer: Box::new(answer) })
+}
+
+pub(super) fn one(
+    key: &Bytes,
+    (what, only, shows): (What, Only, bool),
+    answer: impl FnOnce(Told) -> Answer + 'static,
+) -> Understood {
+    let steps = Few::from([(key.clone(), Step { what, only, shows })]);
+    planned(steps, |told| told.into_iter().next().map_or(Answer::Nothing, answer))
+}
+
+/// What a client is told of a key that does not allow the command.
+pub(super) fn refused(wrong: Wrong) -> Answer {
+    Answer::Error(
+        match wrong {
+            Wrong::Type => "WRONGTYPE Operation against a key holding the wrong kind of value",
+            Wrong::Number => "ERR value is not an integer or out of range",
+            Wrong::Fraction => "ERR value is not a valid float",
+            Wrong::Overflow => "ERR increment or decrement would overflow",
+            Wrong::Endless => "ERR increment would produce NaN or Infinity",
+            Wrong::Length => "ERR string exceeds maximum allowed size",
+            Wrong::Size => {
+                "ERR a hash or set is limited to 1 MiB. try: split it across several keys"
+            }
+        }
+        .to_string(),
+    )
+}
+
+pub(super) fn look(shows: bool) -> (What, Only, bool) {
+    (What::Look, Only::Always, shows)
+}
+
+pub(super) fn number(number: impl Into<i64>) -> Answer {
+    Answer::Number(number.into())
+}
