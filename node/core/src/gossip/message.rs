@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::gossip::profile::{Profile, Tag};
 use crate::id::NodeId;
 use crate::reclaim::Held;
-use crate::ring::{DocumentHash, Sealed};
+use crate::ring::Sealed;
 
 /// A version of the cluster document, by number and hash.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

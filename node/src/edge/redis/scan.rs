@@ -7,8 +7,9 @@ use futures_util::StreamExt;
 use kvasir_core::merkle::Node;
 
 use super::codec::Answer;
-use super::command::{integer, name};
+use super::command::integer;
 use super::glob::{beginning, fits};
+use super::keys::name;
 use super::run::Port;
 use crate::coordinator::batch::side_by_side;
 use crate::coordinator::{
