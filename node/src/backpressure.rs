@@ -1,11 +1,10 @@
-//! What one worker has in work, and whether it keeps up.
+//! Backpressure: a worker's in-flight work and event loop lag.
 //!
-//! [`kvasir_core::flow`] decides; here is its state for one thread, shared by the client port and the peer
-//! port of that thread, and what all workers together show. The worker feels how late it is with a timer: one
-//! that was due a while ago waited behind everything that was ready before it, as every request does. It
-//! looks only while there is something in work.
+//! [`kvasir_core::flow`] decides. This module holds its state for one thread, shared by that
+//! thread's client and peer ports, and the totals of all workers. Lag is measured with a timer,
+//! which queues behind ready tasks as a request does. It runs only while work is in flight.
 //!
-//! What was done already still takes memory until whoever asked has read it: [`Unread`] counts it.
+//! A response takes memory until its receiver has read it; [`Unread`] accounts for that.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

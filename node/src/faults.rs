@@ -31,7 +31,10 @@ impl Faults {
     pub fn obey(&self, line: &str) -> Result<(), String> {
         let orders: Orders = serde_json::from_str(line).map_err(|error| error.to_string())?;
         if orders.delay_ms > DELAY_MAX_MS {
-            return Err(format!("a delay of {} ms is above {DELAY_MAX_MS}", orders.delay_ms));
+            return Err(format!(
+                "a delay of {} ms exceeds the limit of {DELAY_MAX_MS}",
+                orders.delay_ms
+            ));
         }
         let any = orders != Orders::default();
         *self.0.orders.write().unwrap_or_else(PoisonError::into_inner) = orders;

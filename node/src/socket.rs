@@ -25,7 +25,9 @@ impl Socket {
         let twin = self.0.as_fd().try_clone_to_owned();
         match twin.and_then(|twin| TcpStream::from_std(twin.into())) {
             Ok(twin) => self.0 = twin,
-            Err(error) => tracing::debug!(%error, "a connection stays watched by another thread"),
+            Err(error) => {
+                tracing::debug!(%error, "cannot move a connection to this thread's event loop")
+            }
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The one seam for the outside world: a node is a function over [`World`].
+//! The I/O abstraction for deterministic simulation: a node reaches its environment only through
+//! [`World`].
 //!
 //! Production passes sockets, the system clock, files and threads (`serve`); the simulation passes
 //! pipes in memory, a paused clock, a disk that forgets what was not synced, and jobs in virtual time.

@@ -1,4 +1,4 @@
-//! The pure cores of Kvasir: whatever decides, and nothing that does.
+//! Kvasir's protocols and data types as pure logic, without I/O.
 //!
 //! Every module is a function of its inputs and of the time it is given: no sockets, no files, no
 //! clock, no ambient randomness, no async runtime (this crate's `Cargo.toml` proves it). The same

@@ -78,7 +78,7 @@ fn every_code_is_on_the_page_with_its_status() {
     let expected =
         code::ALL.iter().map(|(code, status, _)| ((*code).to_owned(), *status)).collect();
     assert_eq!(listed, expected);
-    for (row, number) in rows("answer").into_iter().map(|row| (row[1], row[0])) {
+    for (row, number) in rows("status").into_iter().map(|row| (row[1], row[0])) {
         for name in row.split(',').map(|name| name.trim().trim_matches('`')) {
             let known = code::ALL.iter().find(|(code, _, _)| *code == name);
             let agrees =

@@ -1,5 +1,5 @@
-//! Anti-entropy: compares the replicas of this node with those of its neighbours, again and again, and mends
-//! what differs by merge, on both sides.
+//! Anti-entropy: periodically compares this node's Merkle tree with those of its peers and repairs
+//! differences on both sides by merging.
 //!
 //! One worker of the node runs it. Whom to compare with next is decided by `Schedule`, what to do next by
 //! [`Exchange`]; this file sends, reads and merges. Between two steps it rests in proportion to what it did
@@ -58,19 +58,19 @@ pub struct AntiEntropy {
 /// Why a comparison ended early. What was mended stays mended; it is tried again soon.
 #[derive(Debug, thiserror::Error)]
 enum Ended {
-    #[error("the neighbour is down")]
+    #[error("the peer is down")]
     Down,
-    #[error("no answer: {0}")]
+    #[error("no response: {0}")]
     NoAnswer(String),
-    #[error("the neighbour refused: {0}")]
+    #[error("the peer refused: {0}")]
     Refused(Refusal),
-    #[error("its answer does not fit: {0}")]
+    #[error("invalid response: {0}")]
     Misfit(String),
-    #[error("this replica: {0}")]
+    #[error("local replica: {0}")]
     Here(String),
     #[error("the cluster document changed")]
     Changed,
-    #[error("it took too long")]
+    #[error("timed out")]
     TooLong,
 }
 
@@ -167,14 +167,14 @@ impl AntiEntropy {
         match ended {
             Err(why) => {
                 self.repairs.failed.fetch_add(1, Relaxed);
-                tracing::debug!(peer = %job.peer, %why, "a comparison ended early");
+                tracing::debug!(peer = %job.peer, %why, "anti-entropy exchange aborted");
             }
             Ok(()) => {
                 self.repairs.through.fetch_add(1, Relaxed);
             }
         }
         if tally.mended > 0 {
-            tracing::info!(peer = %job.peer, keys = tally.mended, bytes, "replicas were mended");
+            tracing::info!(peer = %job.peer, keys = tally.mended, bytes, "anti-entropy repaired replicas");
         }
         self.repairs.mended.fetch_add(tally.mended, Relaxed);
         let compared: Vec<_> = exchange.compared().collect();
@@ -272,7 +272,9 @@ impl AntiEntropy {
         let answer = match reply {
             Ok(Reply::Repair(answer)) => answer,
             Ok(Reply::Refused(refusal)) => return Err(Ended::Refused(refusal)),
-            Ok(other) => return Err(Ended::Misfit(format!("a reply of kind {}", other.name()))),
+            Ok(other) => {
+                return Err(Ended::Misfit(format!("unexpected response {}", other.name())));
+            }
             Err(error) => return Err(Ended::NoAnswer(error.to_string())),
         };
         let received = (answer.len() + HEADER_BYTES) as u64;
@@ -306,7 +308,7 @@ impl AntiEntropy {
             bytes += held.bytes() as u64;
             let (hash, at) = formed.ring.locate(&held.bucket, &held.key);
             if at != partition || held.key.is_empty() {
-                return Err(Ended::Misfit("a key of another partition".to_string()));
+                return Err(Ended::Misfit("a key is outside the partition".to_string()));
             }
             let key = TableKey::new(hash, &held.bucket, &held.key);
             let set =

@@ -1,4 +1,5 @@
-//! What anti-entropy and the scrub of the tree share with admin and metrics: the schedule and the counts.
+//! The schedule and counters of anti-entropy and the Merkle tree scrub, shared with the admin API
+//! and metrics.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

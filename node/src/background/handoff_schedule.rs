@@ -1,8 +1,9 @@
-//! When hand-back looks at which shelf. Time comes as an argument.
+//! Hinted handoff schedule: when to scan each shelf (a hash range of the hint store). Time is an
+//! argument.
 //!
-//! A shelf is looked at when something was put there for the first time, and when a node came or went or the document
-//! changed; after a pause when more was put there, or when something did not get through. One of which nothing of that is
-//! true costs nothing, however much lies on it.
+//! A shelf is scanned when it gets its first entry, when a node goes up or down, and when the
+//! cluster document changes. It is scanned after a pause when entries were added or a delivery
+//! failed. Otherwise it costs nothing, whatever its size.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

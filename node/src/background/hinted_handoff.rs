@@ -1,11 +1,13 @@
-//! Hand-back: brings what this node kept for others to the owners of the day.
+//! Hinted handoff: delivers fallback replicas and hinted writes to their current owners.
 //!
-//! One worker of the node runs it, and looks at a shelf when its owners or entries changed since it was last looked
-//! at ([`Agenda`]). A stand-in copy goes to every owner of its partition and
-//! is deleted when all of them stored it under one version of the entry ([`HandBack`]); a hint sends
-//! what this owner holds itself. Each answer says how long to pause: the receiver sets the pace.
+//! One worker runs it. It scans a shelf (a hash range of the hint store) when its owners or entries
+//! have changed ([`Agenda`]). A fallback replica is sent to every owner of its partition and
+//! deleted once all of them have stored it under one version of the partition entry ([`HandBack`]).
+//! For a hint, this owner sends its own record. The receiver sets the rate: each response says how
+//! long to pause.
 //!
-//! Nothing is handed back while this node serves no data: what it keeps may be of an older state.
+//! Nothing is delivered while this node is not serving data, because the hint store may have been
+//! rolled back.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,7 +75,7 @@ impl HandingBack {
     /// Runs until the node stops.
     pub async fn run(self) {
         while let Err(error) = self.standins.count().await {
-            tracing::warn!(%error, "what was kept for others could not be counted: nothing is kept or handed back");
+            tracing::warn!(%error, "cannot scan the hint store; hinted handoff is unavailable until a retry succeeds");
             self.standins.shelves().not_counted(error.to_string());
             tokio::time::sleep(AGAIN).await;
         }
@@ -120,7 +122,7 @@ impl HandingBack {
             let chunk = match self.standins.piece(shelf, from.as_ref()).await {
                 Ok(chunk) => chunk,
                 Err(error) => {
-                    tracing::warn!(%error, "what is kept for others could not be read");
+                    tracing::warn!(%error, "cannot read the hint store");
                     return false;
                 }
             };
@@ -139,14 +141,14 @@ impl HandingBack {
             Some(Entry::Copy) => self.copy(pass, &key, value).await,
             Some(Entry::Hint { target, of }) => self.hint(pass, (&key, value), target, &of).await,
             None => {
-                tracing::warn!("an entry that this version does not know is kept for another node");
+                tracing::warn!("the hint store has an entry in an unknown format");
                 return;
             }
         };
         if let Err(error) = done {
             // A disk that is full or fails for a while is no reason to keep it for ever.
             pass.failed.set(true);
-            tracing::warn!(error, "something that is kept for another node stays where it is");
+            tracing::warn!(error, "hinted handoff of an entry failed; will retry");
         }
     }
 
@@ -192,7 +194,7 @@ impl HandingBack {
         target: NodeId,
         of: &TableKey,
     ) -> Result<(), String> {
-        let hint = Hint::decode(&value).ok_or("an unreadable hint")?;
+        let hint = Hint::decode(&value).ok_or("cannot decode a hint")?;
         let Some((route, owners)) = pass.owners(of) else { return Ok(()) };
         let age = self.replica.now_ms().saturating_sub(hint.since_ms);
         let old = u128::from(age) > self.hints_max_age.as_millis();
@@ -253,7 +255,7 @@ impl HandingBack {
                 false
             }
             other => {
-                tracing::debug!(%owner, ?other, "a hand-back did not get through");
+                tracing::debug!(%owner, ?other, "hinted handoff delivery failed");
                 pass.silent.borrow_mut().insert(owner);
                 false
             }
@@ -265,7 +267,7 @@ impl HandingBack {
         match self.replica.merge(key, set.clone(), stamp, Durability::Group).await {
             Ok(applied) => applied.durable.await.is_ok(),
             Err(error) => {
-                tracing::warn!(%error, "a stand-in copy of this node's own data was not merged");
+                tracing::warn!(%error, "cannot merge a fallback replica into this node's own store");
                 false
             }
         }

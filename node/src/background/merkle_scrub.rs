@@ -1,5 +1,6 @@
-//! Looks at the tree chunk by chunk: at once at what is in doubt, and at everything else once per interval,
-//! by reading the data and comparing. A leaf that is wrong is counted, named and mended.
+//! Merkle tree scrub: checks the tree against the stored data, chunk by chunk. Unverified chunks
+//! are checked immediately, the rest once per interval. An incorrect leaf is counted, logged and
+//! repaired.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -80,13 +81,13 @@ impl TreeScrub {
                 tracing::warn!(
                     leaves = leaves.len(),
                     first,
-                    "leaves of the hash tree were wrong and are mended"
+                    "repaired incorrect Merkle tree leaves"
                 );
             }
             Ok(_) => {}
             Err(LookError::NoKey) => tokio::time::sleep(LOOK).await,
             Err(error) => {
-                tracing::debug!(depth = node.depth, index = node.index, %error, "a part of the tree stays in doubt");
+                tracing::debug!(depth = node.depth, index = node.index, %error, "cannot verify a Merkle tree chunk");
             }
         }
         let took_ms = begun.elapsed().as_millis() as u64;

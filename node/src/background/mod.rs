@@ -1,5 +1,6 @@
-//! What keeps the replicas whole, on one of the workers: stand-in copies go back ([`hinted_handoff`]), partitions that move
-//! are copied ([`streaming`]), replicas are compared ([`anti_entropy`], [`merkle_scrub`]), deletes end ([`reclaim`]).
+//! Background replica maintenance, run on one worker: hinted handoff ([`hinted_handoff`]),
+//! streaming of moving partitions ([`streaming`]), anti-entropy ([`anti_entropy`],
+//! [`merkle_scrub`]) and tombstone reclaim ([`reclaim`]).
 
 pub mod anti_entropy;
 pub mod anti_entropy_state;

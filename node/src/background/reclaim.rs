@@ -259,7 +259,7 @@ impl Reclaiming {
             let chunk = match scan.await {
                 Ok(chunk) => chunk,
                 Err(error) => {
-                    tracing::debug!(%error, "a partition was not searched for tombstones");
+                    tracing::debug!(%error, "cannot scan a partition for tombstones");
                     break;
                 }
             };
@@ -351,7 +351,7 @@ impl Reclaiming {
                     differ.extend(batch.confirm(owner, (generation, term), &holds));
                 }
                 answer => {
-                    tracing::debug!(%owner, ?answer, "an owner confirms no tombstones now");
+                    tracing::debug!(%owner, ?answer, "an owner did not confirm tombstones");
                     return None;
                 }
             }
@@ -418,7 +418,7 @@ impl Reclaiming {
         match self.call(place, owner, request).await? {
             (Reply::Message(bytes), _) => postcard::from_bytes(&bytes).ok(),
             (reply, _) => {
-                tracing::debug!(%owner, ?reply, "an owner did not answer reclaim");
+                tracing::debug!(%owner, ?reply, "an owner did not respond to a reclaim request");
                 None
             }
         }

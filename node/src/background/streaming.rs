@@ -1,10 +1,10 @@
-//! Takes over the copies of partitions that move to this node: pulls them piece by piece from whoever
-//! gives them, merges, syncs, and only then tells the driver.
+//! Partition streaming: pulls the replicas that move to this node in chunks, merges and syncs them,
+//! and only then reports to the driver.
 //!
-//! One worker runs it. A copy whose source refuses or falls silent goes on a little later where it was; so
-//! does one after a start, since how far each copy is is stored at most every half second, and always before
-//! the driver is told. What came twice changes nothing. `moves.rate` bounds the bytes a second; less of it is
-//! used while clients of either side wait (`kvasir_core::hinted_handoff::Throttle`).
+//! One worker runs it. A stream resumes from its last position when the source refuses or stops
+//! responding, and after a restart: progress is saved at most every half second, and always before
+//! it is reported. Duplicate chunks are harmless. `moves.rate` limits bytes per second; the rate is
+//! reduced while clients of either node are waiting (`kvasir_core::hinted_handoff::Throttle`).
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -68,15 +68,15 @@ struct Came {
 enum Stopped {
     #[error("the source is down")]
     Down,
-    #[error("no piece came: {0}")]
+    #[error("no chunk received: {0}")]
     NoPiece(String),
-    #[error("a piece did not arrive as it was read")]
+    #[error("chunk checksum mismatch")]
     Checksum,
-    #[error("a piece does not fit: {0}")]
+    #[error("invalid chunk: {0}")]
     Misfit(String),
-    #[error("data of the partition was lost here")]
+    #[error("this node lost data of the partition")]
     Lost,
-    #[error("this replica: {0}")]
+    #[error("local replica: {0}")]
     Here(String),
 }
 
@@ -105,7 +105,7 @@ impl Copying {
             }
             // Also what clients wrote meanwhile at weaker durabilities, before the old owner may go.
             if let Err(error) = self.replica.store().flush().await {
-                tracing::warn!(%error, "copies of partitions that move could not be synced");
+                tracing::warn!(%error, "cannot sync streamed partitions to disk");
                 continue;
             }
             for Came { task, bytes } in came {
@@ -129,7 +129,7 @@ impl Copying {
                     .tally
                     .bad_pieces
                     .fetch_add(u64::from(matches!(why, Stopped::Checksum)), Relaxed);
-                tracing::debug!(%partition, from = %source.node, %why, "a copy stopped");
+                tracing::debug!(%partition, from = %source.node, %why, "partition streaming interrupted");
                 None
             }
         }
@@ -192,7 +192,7 @@ impl Copying {
         let each = |(key, set): (Bytes, Bytes)| async move {
             let key = TableKey::from_encoded(key).map_err(|e| Stopped::Misfit(e.to_string()))?;
             if !partition.contains(key.hash()) {
-                return Err(Stopped::Misfit("a key of another partition".to_string()));
+                return Err(Stopped::Misfit("a key is outside the partition".to_string()));
             }
             let set =
                 SiblingSet::decode_shared(&set).map_err(|e| Stopped::Misfit(e.to_string()))?;
@@ -221,7 +221,7 @@ impl Copying {
         self.stored.set(Some(Instant::now()));
         match self.files.replace(FILE, self.moving.encode()).await {
             Ok(()) | Err(SmallFileError::Stopping) => {}
-            Err(error) => tracing::warn!(%error, "how far copies are could not be stored"),
+            Err(error) => tracing::warn!(%error, "cannot save streaming progress"),
         }
     }
 }

@@ -67,7 +67,7 @@ fn enforce(control: &Control, document: Sealed) {
         gossip.set_document(Some(id));
     }
     control.me.set_document(document.cluster_id, document.epoch, document.hash().0);
-    tracing::info!(epoch = document.epoch, hash = %document.hash(), "cluster document in force");
+    tracing::info!(epoch = document.epoch, hash = %document.hash(), "cluster document applied");
     // Before anybody can write a key of this cluster.
     control.replica.trees().know(&document.token_secret.0);
     *control.formed.borrow_mut() = Some(Arc::new(Formed::new(document)));
@@ -79,7 +79,7 @@ fn enforce(control: &Control, document: Sealed) {
 /// Stores what a step changed, then lets its effects out.
 async fn complete(control: &Control, acceptor: &Acceptor, step: Step) -> Option<Message> {
     if let Some(refused) = &step.refused {
-        tracing::warn!(%refused, "a cluster document was not taken");
+        tracing::warn!(%refused, "rejected a cluster document");
     }
     if step.persist && !store(control, acceptor).await {
         return None;
@@ -118,7 +118,7 @@ pub(super) async fn learn(control: &Control, bytes: &[u8]) -> bool {
     match serde_json::from_slice::<Document>(bytes) {
         Ok(document) => adopt(control, Sealed::new(document)).await,
         Err(error) => {
-            tracing::warn!(%error, "an unreadable cluster document was not taken");
+            tracing::warn!(%error, "rejected a cluster document that cannot be decoded");
             false
         }
     }
@@ -131,7 +131,7 @@ pub(super) async fn answer(control: &Control, from: NodeId, body: &[u8]) -> Repl
             Some(reply) => Reply::Message(encode(&reply)),
             None => Reply::Message(Bytes::new()),
         },
-        Err(error) => Reply::Refused(Refusal::Malformed(format!("ballot: {error}"))),
+        Err(error) => Reply::Refused(Refusal::Malformed(format!("consensus message: {error}"))),
     }
 }
 
@@ -177,7 +177,7 @@ async fn carry(control: &Control, node: NodeId, message: Message) -> Option<Mess
         Ok(Reply::Message(body)) if !body.is_empty() => serde_json::from_slice(&body).ok(),
         Ok(_) => None,
         Err(error) => {
-            tracing::debug!(%node, %error, "a ballot message got no answer");
+            tracing::debug!(%node, %error, "no response to a consensus message");
             None
         }
     }
@@ -307,7 +307,7 @@ pub(super) fn raise_boot(control: &Rc<Control>, heard: u64) {
         let boot = acceptor.state().boot;
         if store(&control, &acceptor).await {
             control.gossip.borrow_mut().adopt_boot(boot);
-            tracing::warn!(boot, "going on above a start that others remember");
+            tracing::warn!(boot, "peers remember a later boot; raising the boot number");
         }
     });
 }
@@ -322,7 +322,7 @@ pub(super) async fn recover(control: &Rc<Control>) {
         }
         started
     };
-    tracing::warn!(term = ?recovery.term(), "this volume was put back: recovering its votes");
+    tracing::warn!(term = ?recovery.term(), "this volume was rolled back; recovering its consensus votes");
     let mut answers = exchange(control, send);
     while let Some((from, message)) = answers.recv().await {
         let mut acceptor = control.acceptor.lock().await;
@@ -330,7 +330,7 @@ pub(super) async fn recover(control: &Rc<Control>) {
         complete(control, &acceptor, step.acceptor).await;
         match step.outcome {
             Some(RecoveryOutcome::Recovered) => {
-                tracing::info!("votes are recovered");
+                tracing::info!("consensus votes recovered");
                 return;
             }
             Some(RecoveryOutcome::Again(_)) => return,

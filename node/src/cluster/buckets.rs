@@ -33,7 +33,7 @@ pub(super) async fn run(control: Rc<Control>, mut queue: mpsc::Receiver<Asked>) 
         let outcome = carry_out(&control, &change).await;
         match (&change, outcome.as_ref().map(|document| document.epoch)) {
             (BucketChange::Settings(bucket, _), Ok(epoch)) => {
-                tracing::info!(%bucket, epoch, "bucket settings in force")
+                tracing::info!(%bucket, epoch, "bucket settings applied")
             }
             (BucketChange::Settings(bucket, _), Err(error)) => {
                 tracing::warn!(%bucket, %error, "bucket settings did not change")

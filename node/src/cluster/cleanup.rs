@@ -1,13 +1,13 @@
-//! Gives back the space of copies that this node handed over for good.
+//! Cleanup after moves: frees the disk space of replicas that now belong to other nodes.
 //!
-//! What it gives to whom is noted in a small durable file before the document that says so is in force.
-//! A loop looks which of the noted copies the newest document shows to be handed over
-//! ([`kvasir_core::ring::handover`]), drops each by one logged record of the engine, which takes the hash
-//! tree along, and then forgets the note. A crash anywhere between leaves the note, and dropping again
-//! changes nothing. Copies that are kept in the place of owners lie in another store and stay.
+//! Each outgoing replica is noted in a small durable file before the cluster document that moves it
+//! is applied. A loop finds the noted replicas whose move is complete
+//! ([`kvasir_core::ring::handover`]), drops each with one commit log record, which also updates the
+//! Merkle tree, and removes the note. A crash leaves the note, and the drop is idempotent. Fallback
+//! replicas are in another store and are not affected.
 //!
-//! A drop is applied in the same turn of the control thread in which the document in force was looked at,
-//! and whatever the node comes to hold there by a later one is stored after that one came into force.
+//! The control thread checks the current document and applies the drop without yielding. Data
+//! acquired under a later document is stored only after that document is applied.
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -76,7 +76,9 @@ async fn remove(control: &Control) -> bool {
         match drop.await {
             Ok(()) => removed.push(copy),
             // The note stays, and the drop is made again.
-            Err(error) => tracing::warn!(%error, partition = %copy.0, "a copy was not removed yet"),
+            Err(error) => {
+                tracing::warn!(%error, partition = %copy.0, "cannot remove a moved replica yet")
+            }
         }
     }
     if removed.is_empty() {
@@ -89,7 +91,7 @@ async fn remove(control: &Control) -> bool {
     let stored = store(control, &noted).await;
     if stored {
         let count = removed.len() as u64;
-        tracing::info!(copies = count, "what was handed over was removed");
+        tracing::info!(copies = count, "removed replicas that moved to other nodes");
         control.moving.tally.removed.fetch_add(count, Relaxed);
         control.moving.tally.keep_count(&noted);
         control.handovers.replace(noted);

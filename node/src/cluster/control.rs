@@ -133,14 +133,15 @@ impl Control {
                 Ok(()) => return true,
                 // Surely the old content is there: no vote or mark leaves until there is room again.
                 Err(SmallFileError::Io(error)) if error.is_full() => {
-                    tracing::warn!(%error, "no room to store votes and marks: this member votes on nothing");
+                    tracing::warn!(%error, "no disk space for consensus votes and rollback marks; this member \
+                         cannot vote until space is freed");
                     self.look_at_room().await;
                     tokio::time::sleep(FULL_PAUSE).await;
                 }
                 Err(error) => {
-                    tracing::error!(%error, "the ballot state could not be stored");
+                    tracing::error!(%error, "cannot store the consensus state");
                     *self.failed.borrow_mut() =
-                        Some(format!("the ballot state could not be stored: {error}"));
+                        Some(format!("cannot store the consensus state: {error}"));
                     return false;
                 }
             }

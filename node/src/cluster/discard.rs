@@ -1,4 +1,5 @@
-//! Gives up the data of this volume ([`super::stale_data`]), and finds out above which epoch it is used again.
+//! Discards this volume's stale data ([`super::stale_data`]) and determines the epoch above which
+//! data is usable again.
 
 use kvasir_core::consensus::Readiness;
 
@@ -14,7 +15,7 @@ pub(super) async fn set_aside(control: &Control, reason: &'static str) -> bool {
     if control.set_aside.finding.borrow().as_ref().is_some_and(found) {
         return true;
     }
-    tracing::error!(reason, "the data of this node is not used any more");
+    tracing::error!(reason, "discarding this node's data");
     let finding = Finding::new(reason, true);
     let content = finding.encode();
     control.set_aside.finding.replace(Some(finding));
@@ -44,7 +45,7 @@ pub(super) async fn settle(control: &Control) -> bool {
     if !control.replace(FILE, finding.encode()).await {
         return false;
     }
-    tracing::warn!(floor, "copies of this node that are not newer are to be made anew");
+    tracing::warn!(floor, "replicas acquired at or before the floor epoch must be rebuilt");
     control.set_aside.finding.replace(Some(finding));
     publish(control);
     true
@@ -58,7 +59,7 @@ async fn drop_standins(control: &Control) -> bool {
     }
     let dropped = control.standins.drop_all().await;
     if let Err(error) = &dropped {
-        tracing::warn!(%error, "what was kept for others could not be dropped yet");
+        tracing::warn!(%error, "cannot clear the hint store yet");
     }
     dropped.is_ok()
 }

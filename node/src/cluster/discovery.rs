@@ -1,5 +1,6 @@
-//! Whether gossip has told where the members are. The document names them by id alone: a node that serves at once
-//! when a cluster is formed, or when it starts, holds members for down of whom it only has not heard yet.
+//! Member discovery: whether gossip has supplied the members' addresses. The cluster document lists
+//! only ids, so a node that served immediately after forming or starting would consider
+//! undiscovered members down.
 
 use std::cell::Cell;
 

@@ -10,11 +10,11 @@
 //! |---|---|---|
 //! | the living member with the lowest id | asks the nodes of all moves what they did, proposes the next document | `cluster/driver.rs`, `core/src/ring/driver.rs` |
 //! | everybody | persists the document, shuts out older versions of an entry, and says up to which epoch nobody is left inside who entered under an older one | `replica/view.rs` |
-//! | the new holder | drops what lies there of an earlier tenure before the document is in force, pulls the copy piece by piece, merges, flushes, and only then says that it has it | `cluster/beginning.rs`, `upkeep/copying.rs` |
+//! | the new holder | drops what lies there of an earlier tenure before the document is in force, pulls the copy piece by piece, merges, flushes, and only then says that it has it | `cluster/tenure_start.rs`, `background/streaming.rs` |
 //! | the old holder, or survivors of a replace | give pieces once they are fenced in the new holder's tenure | `replica/moving.rs` |
-//! | the old holder | removes its copy after the third step | `cluster/handovers.rs` |
+//! | the old holder | removes its copy after the third step | `cluster/cleanup.rs` |
 //! | a coordinator | counts slots: while one moves, both its nodes must store a write and count once together; where it needs an owner that knows a newer version it sends the same delta again under it, and begins a read anew; where the key is no longer its own it hands over | `coordinator/put.rs`, `coordinator/get.rs`, `coordinator/forward.rs`, `core/src/quorum/tally.rs` |
-//! | a stand-in | hands a copy to both nodes of a slot that moves, and waits while a slot has nobody | `upkeep/hand_back.rs` |
+//! | a stand-in | hands a copy to both nodes of a slot that moves, and waits while a slot has nobody | `background/hinted_handoff.rs` |
 //!
 //! - The version that a node has persisted *is* the document: it is fsynced before it is used, so a fence needs no
 //!   file of its own. Whoever works on a local copy holds a pass from before the version is checked until the change
@@ -29,7 +29,7 @@
 //!   connection of its own (class `stream`), so that requests of clients never queue behind copies. `moves.rate`
 //!   bounds what a node takes and gives in a second. Each side halves its part of it while its clients wait more
 //!   than twice as long as they did at best in the last minute, down to an eighth, and gives back in steps
-//!   (`core/src/handoff/throttle.rs`); a slow rate comes in small pieces.
+//!   (`core/src/hinted_handoff/throttle.rs`); a slow rate comes in small pieces.
 //! - No client is told that owners changed while it has time left. An owner that refuses because it knows a newer
 //!   document is asked for that document at once, whatever gossip says (`cluster/gossip.rs`, `pull_from`), and one
 //!   that is behind asks whoever showed to be ahead. Meanwhile the others may be enough by the version that they
@@ -40,7 +40,7 @@
 //!   and so does one whose targets all refuse.
 //! - What was handed over is removed: the old holder notes whom it gives what before the document that says so is in
 //!   force (`handovers`), and drops its copy by one logged record of the engine once a document shows the third step
-//!   of that very move (`core/src/ring/handover.rs`, `cluster/handovers.rs`). That a document does not name a node
+//!   of that very move (`core/src/ring/handover.rs`, `cluster/cleanup.rs`). That a document does not name a node
 //!   removes nothing: a copy that was replaced, or that was on its way when the move was taken back, stays until its
 //!   node gains the partition again.
 //! - An operation whose moves wait for somebody says for whom in its `message` (`core/src/ring/waiting.rs`). One
@@ -94,12 +94,12 @@ pub(super) async fn run(control: Rc<Control>) {
         };
         let members = control.gossip.borrow().members(control.now_ms());
         if let Some(leaver) = keeps_copies(&members, &document, &child) {
-            tracing::debug!(%leaver, "it stays a member until its stand-in copies were handed back");
+            tracing::debug!(%leaver, "the leaving node remains a member until its fallback replicas are handed off");
             continue;
         }
         match ballots::propose(&control, Sealed::new(child)).await {
-            Ok(chosen) => tracing::debug!(epoch = chosen.epoch, "moves went a step further"),
-            Err(error) => tracing::debug!(%error, "moves did not go further yet"),
+            Ok(chosen) => tracing::debug!(epoch = chosen.epoch, "partition moves advanced"),
+            Err(error) => tracing::debug!(%error, "partition moves could not advance yet"),
         }
     }
 }

@@ -7,7 +7,7 @@ use kvasir_core::ring::{BucketRefused, RestoreRefused, Sealed};
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ProposeError {
     /// Another document is in force under that parent. Make the change again from the newest.
-    #[error("epoch {} is in force", .0.epoch)]
+    #[error("the current epoch is {}", .0.epoch)]
     Stale(Sealed),
     /// It is no legal step from its parent. Nothing was changed; no retry helps.
     #[error("{detail}")]
@@ -18,16 +18,16 @@ pub enum ProposeError {
         detail: String,
     },
     /// No majority answered in time. With `may_be_chosen` the change may still win.
-    #[error("no majority of the members answered in time")]
+    #[error("no majority of the members responded in time")]
     NoMajority {
         /// Whether the outcome is unknown.
         may_be_chosen: bool,
     },
     /// This node belongs to no cluster yet.
-    #[error("this node belongs to no cluster yet")]
+    #[error("this node is not part of a cluster yet")]
     NoCluster,
     /// Members hold different documents under one epoch. A person must look.
-    #[error("node {0} holds another document under the parent's epoch")]
+    #[error("node {0} holds a conflicting cluster document for the parent epoch")]
     Fork(NodeId),
 }
 
@@ -47,10 +47,10 @@ pub enum ChangeError {
     #[error(transparent)]
     Propose(#[from] ProposeError),
     /// Other changes were faster so many times. Nothing was changed; a retry helps.
-    #[error("other changes of the cluster were faster {0} times in a row")]
+    #[error("conflicted with concurrent cluster changes {0} times in a row")]
     Races(u32),
     /// Too many changes wait. Nothing was changed; a retry helps in a moment.
-    #[error("too many changes of settings are waiting")]
+    #[error("too many settings changes are queued")]
     Busy,
     /// The node is stopping. Nothing was changed; another node can do it.
     #[error("the node is stopping")]

@@ -27,9 +27,9 @@ const BEAT: Duration = Duration::from_secs(1);
 /// The same while it has no generation yet, and so takes no data.
 const EAGER: Duration = Duration::from_millis(200);
 
-const LEFT_BEHIND: &str = "the other members are two generations ahead of this volume: it was put back, or \
-    was no member for a while, and deleted values may live on in it. Its copies are made anew from those of \
-    others: see `kvasir status`";
+const LEFT_BEHIND: &str = "the other members are two generations ahead of this volume: it was rolled back or was out \
+     of the cluster, and may still hold deleted values. Its replicas must be rebuilt from other \
+     nodes: see `kvasir status`";
 
 /// The generation that an earlier start stored; 0 if none did. Blocks: for the start of a node only.
 ///
@@ -82,7 +82,7 @@ async fn step(control: &Control, rose: &mut Instant) -> bool {
             true
         }
         Next::Behind(highest) => {
-            tracing::error!(own, highest, "the others are two generations ahead");
+            tracing::error!(own, highest, "the other members are two generations ahead");
             set_aside(control, LEFT_BEHIND).await && forget(control).await
         }
         Next::Reach(_) if own > 0 && rose.elapsed() < control.generation_interval => true,

@@ -42,7 +42,7 @@ pub(super) fn receive(control: &Rc<Control>, from: NodeId, body: &[u8]) {
     let message: Message = match postcard::from_bytes(body) {
         Ok(message) => message,
         Err(error) => {
-            tracing::debug!(%from, %error, "an unreadable gossip message");
+            tracing::debug!(%from, %error, "cannot decode a gossip message");
             return;
         }
     };
@@ -76,7 +76,7 @@ fn send_all(control: &Control, sends: Vec<Send>) {
         };
         match postcard::to_allocvec(&message) {
             Ok(body) => control.peers.notify(node, &address, Request::Gossip(Bytes::from(body))),
-            Err(error) => tracing::error!(%error, "a gossip message does not encode"),
+            Err(error) => tracing::error!(%error, "cannot encode a gossip message"),
         }
     }
 }
@@ -96,41 +96,41 @@ fn settle(control: &Rc<Control>) {
 
 fn tell(event: &Event) {
     match event {
-        Event::Joined(id) => tracing::info!(%id, "a member became known"),
+        Event::Joined(id) => tracing::info!(%id, "member discovered"),
         Event::Changed { id, from, to } => {
-            tracing::info!(%id, from = from.name(), to = to.name(), "a member changed");
+            tracing::info!(%id, from = from.name(), to = to.name(), "member status changed");
         }
-        Event::Restarted { id, boot } => tracing::info!(%id, boot, "a member was started again"),
-        Event::Forgotten(id) => tracing::info!(%id, "a member is forgotten"),
+        Event::Restarted { id, boot } => tracing::info!(%id, boot, "member restarted"),
+        Event::Forgotten(id) => tracing::info!(%id, "member removed from gossip"),
         Event::Refuted { accuser, refutation } => {
-            tracing::info!(%accuser, refutation, "this node was believed to be down and said otherwise");
+            tracing::info!(%accuser, refutation, "refuted a report that this node is down");
         }
         Event::Foreign { cluster, address } => {
-            tracing::warn!(%cluster, address, "a node of another cluster talks to this one");
+            tracing::warn!(%cluster, address, "received gossip from a node of another cluster");
         }
         Event::Cloned { id, listed, other } => {
-            tracing::error!(%id, ?listed, ?other, "two processes claim one node id: a volume was copied. \
-                Stop one of them and start it with an empty data directory");
+            tracing::error!(%id, ?listed, ?other, "two processes use the same node id: a volume was cloned. Stop one of them and \
+                 start it with an empty data directory");
         }
         Event::OwnIdInUse { boot, address } => {
             tracing::error!(
                 boot,
                 address,
-                "another process claims this node's id at this boot or a later \
-                one: the volume was copied or put back. Stop the older one"
+                "another process uses this node's id with the same or a later boot number: the \
+                 volume was cloned or rolled back. Stop the older process"
             );
         }
         Event::Twin { boot, address } => {
             tracing::error!(
                 boot,
                 address,
-                "another process runs on a copy of this volume, and the others listen to that one: \
-                 no data is served here. Stop it and start this one again, or start this one with \
-                 an empty data directory"
+                "not serving data: the cluster uses another process that runs on a clone of this \
+                 volume. Stop that process and restart this node, or start this node with an \
+                 empty data directory"
             );
         }
         Event::MarkBehind { id, heard, remembered } => {
-            tracing::error!(%id, heard, remembered, "the volume of a member was put back to an older state");
+            tracing::error!(%id, heard, remembered, "a member's volume was rolled back to an older state");
         }
     }
 }

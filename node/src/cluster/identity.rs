@@ -46,13 +46,11 @@ pub enum IdentityError {
     #[error("{0}. try: restore the volume, or start with an empty data directory as a new node")]
     State(#[from] StateError),
     /// The file of tenures is not what this program writes.
-    #[error(
-        "the file of tenures cannot be read. try: start with an empty data directory as a new node"
-    )]
+    #[error("cannot read the tenures file. try: start with an empty data directory as a new node")]
     Tenures,
     /// The file of handovers is not what this program writes.
     #[error(
-        "the file of handovers cannot be read. try: start with an empty data directory as a new node"
+        "cannot read the handovers file. try: start with an empty data directory as a new node"
     )]
     Handovers,
 }
@@ -141,15 +139,15 @@ pub fn look_for_loss(
         || holds(&store.join("log"), &|name| name.ends_with(".log"))
         || holds(&store.join("tables"), &|_| true);
     if member && !kept {
-        tracing::error!(reason = EMPTIED, "this node serves no data any more");
+        tracing::error!(reason = EMPTIED, "this node has stopped serving data");
         files.replace_now(stale_data::FILE, &Finding::new(EMPTIED, false).encode())?;
     }
     Ok(())
 }
 
 /// Why a volume without data is not used.
-const EMPTIED: &str = "the volume names a member of the cluster but its data is gone, so acknowledged writes \
-    are missing from it. Its copies are made anew from those of others: see `kvasir status`";
+const EMPTIED: &str = "the volume has a member's identity but its data is gone, so acknowledged writes are missing \
+     from it. Its replicas must be rebuilt from other nodes: see `kvasir status`";
 
 #[cfg(test)]
 mod tests {

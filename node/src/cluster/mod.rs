@@ -1,6 +1,6 @@
-//! What keeps the members one cluster, on the control thread: gossip, ballots, marks, the driver of operations, rebuilds
-//! of this node, the removal of copies that were handed over. Workers reach it through a [`ControlHandle`] and read
-//! what it publishes from [`crate::replica::Views`].
+//! The control plane, on the control thread: gossip, Paxos rounds, rollback marks, the operation
+//! driver, rebuilds and cleanup of moved replicas. Workers call it through a [`ControlHandle`] and
+//! read what it publishes from [`crate::replica::Views`].
 
 mod ballots;
 mod buckets;

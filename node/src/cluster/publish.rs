@@ -45,8 +45,8 @@ pub(super) fn publish(control: &Control) {
     if *control.unfit.borrow() != unfit {
         match &unfit {
             Some(Unfit::Starting | Unfit::NoGeneration) => {}
-            Some(reason) => tracing::error!(code = reason.code(), %reason, "no data is served"),
-            None => tracing::info!("data is served"),
+            Some(reason) => tracing::error!(code = reason.code(), %reason, "not serving data"),
+            None => tracing::info!("now serving data"),
         }
         control.unfit.replace(unfit.clone());
     }

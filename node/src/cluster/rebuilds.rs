@@ -9,11 +9,11 @@
 //!
 //! A node whose data is not to be trusted is rebuilt: each lost copy is replaced on its own node, C being its old
 //! tenure and D its new one, by the steps and the barrier of a replace. Pieces come from the fenced survivors
-//! through `upkeep/copying.rs`, which merges, syncs and vouches as for any copy; anti-entropy mends nothing in a
+//! through `background/streaming.rs`, which merges, syncs and vouches as for any copy; anti-entropy mends nothing in a
 //! partition that moves, so both ends run one code.
 //!
 //! - **What is lost** is one number for a volume and the ranges that the engine lost. The number is the *floor*
-//!   (`cluster/set_aside.rs`): the highest epoch, chosen or accepted, of which the node heard when it came to know its
+//!   (`cluster/discard.rs`): the highest epoch, chosen or accepted, of which the node heard when it came to know its
 //!   votes again. A copy of a tenure up to the floor is `Forgotten`: it takes nothing, answers nothing, gives
 //!   nothing, vouches for nothing (`View::unused`, `replica/moving.rs`). So a volume that was put back cannot take
 //!   up a tenure that it had before, and what is rebuilt counts partition by partition while the rest is still set
@@ -84,13 +84,13 @@ async fn post(control: &Rc<Control>, document: &Sealed, lost: &BTreeSet<Partitio
         Ok(Planned::AlreadyRecorded(_))
         | Err(OperationRefused::Busy(_) | OperationRefused::NothingToRebuild(_)) => return false,
         Err(refused) => {
-            tracing::error!(%refused, "what this node lost cannot be made anew");
+            tracing::error!(%refused, "cannot rebuild this node's lost replicas");
             return true;
         }
     };
-    tracing::warn!(id, partitions = lost.len(), "having lost copies made anew");
+    tracing::warn!(id, partitions = lost.len(), "rebuilding lost replicas");
     if let Err(error) = ballots::propose(control, Sealed::new(child)).await {
-        tracing::debug!(%error, "the rebuild was not posted; it is tried again");
+        tracing::debug!(%error, "cannot submit the rebuild; will retry");
     }
     true
 }

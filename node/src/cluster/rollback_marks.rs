@@ -1,6 +1,7 @@
-//! Marks: every second this member raises its own, stores it with those it remembers of others, and
-//! spreads it. After a start it asks the others what they remember; if they remember more than the
-//! volume holds, the volume was put back and votes are recovered first.
+//! Rollback detection: every second a member increments its rollback mark, stores it with the marks
+//! of its peers, and gossips it. At startup it requests its own mark from its peers. If theirs is
+//! higher than the stored one, the volume was rolled back and must first recover its consensus
+//! votes.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,8 +14,8 @@ use super::publish::publish;
 use super::{ballots, discard};
 
 /// Why a node whose own mark is behind serves nothing.
-const PUT_BACK: &str = "the volume was put back to an older state, so acknowledged writes may be missing from \
-    it. Its copies are made anew from those of others: see `kvasir status`";
+const PUT_BACK: &str = "the volume was rolled back to an older state, so acknowledged writes may be missing from \
+     it. Its replicas must be rebuilt from other nodes: see `kvasir status`";
 
 const BEAT: Duration = Duration::from_secs(1);
 
@@ -40,7 +41,7 @@ pub(super) async fn run(control: Rc<Control>) {
                 }
             }
             Readiness::Unheard(missing) => {
-                tracing::debug!(missing, "asking the others for the mark they remember");
+                tracing::debug!(missing, "requesting this node's rollback mark from peers");
                 ask_around(&control).await;
             }
             Readiness::Recovering => {

@@ -58,7 +58,7 @@ fn answer(control: &Rc<Control>, question: Question) {
                     .map(|d| Bytes::from(d.share().canonical())),
             ),
             other => {
-                let detail = format!("{} is no control request", other.name());
+                let detail = format!("{} is not a control request", other.name());
                 Reply::Refused(Refusal::Malformed(detail))
             }
         };

@@ -22,7 +22,7 @@ pub(super) async fn run(control: Rc<Control>) {
         seeds.sort();
         seeds.dedup();
         if *control.seeds.borrow() != seeds {
-            tracing::debug!(?seeds, "the seeds, looked up");
+            tracing::debug!(?seeds, "resolved seed addresses");
             control.gossip.borrow_mut().set_seeds(seeds.clone());
             control.seeds.replace(seeds);
         }

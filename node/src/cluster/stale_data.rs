@@ -1,14 +1,14 @@
-//! Data of this volume that must not be used any more: found to be of an older state, lost, or left behind
-//! by the others. It is neither served nor merged nor given away, and takes nothing in; partition by
-//! partition it is dropped and made anew (`kvasir_core::ring::moves`, a rebuild).
+//! Stale data: the state of a volume that was rolled back, lost its data or fell behind the other
+//! members. Stale replicas are not served, merged, streamed or written to. They are dropped and
+//! rebuilt partition by partition (`kvasir_core::ring::moves`).
 //!
-//! What may be used follows from one number, the **floor**: the highest epoch, chosen or accepted, of which
-//! this node heard when it came to know its votes again. Every tenure up to it may be one of the past that
-//! the volume forgot; every later one begins under the eyes of this very volume. Until the floor is known
-//! nothing of the node is used. A floor stays for good: it only says what later tenures are above of.
+//! The **floor** decides what is usable. It is the highest epoch, chosen or accepted, that this
+//! node learned of while recovering its votes. The volume may have forgotten any tenure up to the
+//! floor, but sees every later one from its start. No data is used until the floor is known. The
+//! floor is never cleared, since later tenures are above it.
 //!
-//! Stored before it counts, in a small file: after a crash between the finding and the recovery of the votes
-//! a start must still know.
+//! The finding is stored in a small file before it takes effect, so it survives a crash before the
+//! votes are recovered.
 
 use std::cell::{Cell, RefCell};
 

@@ -1,4 +1,5 @@
-//! Begins tenures: drops what lies where this node comes to hold a copy anew, before the document that says so is in force.
+//! Start of a tenure: drops leftover data of a partition before applying the cluster document that
+//! assigns it to this node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,8 +15,9 @@ use super::tenures::{FILE, Tenures, is_lost};
 use crate::replica::{Formed, moving};
 
 /// Why a node that forgot a tenure serves nothing.
-const FORGOTTEN: &str = "the cluster document names this node for a partition that it knows nothing of: the \
-    volume was put back to an older state. Its copies are made anew from those of others: see `kvasir status`";
+const FORGOTTEN: &str = "the cluster document assigns this node a partition that it has no record of: the volume was \
+     rolled back to an older state. Its replicas must be rebuilt from other nodes: see `kvasir \
+     status`";
 /// Between two looks at whether everybody left, or at a disk that takes nothing.
 const AGAIN: Duration = Duration::from_millis(5);
 const FULL_PAUSE: Duration = Duration::from_secs(1);
@@ -45,7 +47,7 @@ pub(super) async fn prepare(control: &Control, document: &Document) -> bool {
             if store.failed().is_some() {
                 return false;
             }
-            tracing::warn!(%error, %partition, "old data could not be set aside yet");
+            tracing::warn!(%error, %partition, "cannot drop stale data yet");
             tokio::time::sleep(FULL_PAUSE).await;
         }
     }

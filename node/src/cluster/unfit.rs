@@ -15,8 +15,8 @@ pub enum Unfit {
     /// Another process runs on a copy of this volume, and the cluster listens to that one. Final for
     /// this start.
     #[error(
-        "another process at {address} runs on a copy of this volume (boot {boot}), and the others \
-         listen to that one. try: stop it and start this node again, or start this one with an \
+        "the cluster uses another process at {address}, which runs on a clone of this volume \
+         (boot {boot}). try: stop that process and restart this node, or start this node with an \
          empty data directory"
     )]
     Twin {
@@ -32,8 +32,9 @@ pub enum Unfit {
     /// The volume belongs to another cluster than the nodes that it was told to ask. Passes when a
     /// member of its own cluster is heard, or at the next start with other seeds.
     #[error(
-        "the volume belongs to cluster {own}, but the seed {seed} belongs to cluster {other}. try: \
-         the seeds of its own cluster, or an empty data directory to join the other"
+        "the volume belongs to cluster {own}, but the seed {seed} belongs to cluster {other}. \
+         try: use seeds of the volume's cluster, or an empty data directory to join the other \
+         cluster"
     )]
     OtherCluster {
         /// That of the volume.
@@ -44,7 +45,7 @@ pub enum Unfit {
         seed: String,
     },
     /// The newest document does not name the node. Passes when it joins.
-    #[error("node {node} is no member as of epoch {epoch}")]
+    #[error("node {node} is not a member as of epoch {epoch}")]
     NotMember {
         node: NodeId,
         /// Of the document.
@@ -52,12 +53,14 @@ pub enum Unfit {
     },
     /// It has no generation yet: a majority of the members was not heard. Passes when it is.
     #[error(
-        "this member has no generation yet: a majority of the others was not heard. try: again in 2 s"
+        "this member has no generation yet: it has not heard from a majority of the other \
+         members. try: again in 2 s"
     )]
     NoGeneration,
     /// The others have not been asked yet, or it is not known where they are. Passes within seconds.
     #[error(
-        "starting: asking where the other members are and what they remember. try: again in 2 s"
+        "starting: discovering the other members and checking for a volume rollback. try: again \
+         in 2 s"
     )]
     Starting,
 }

@@ -109,7 +109,7 @@ impl Coordinate {
             named.is_some_and(|owner| owner.datacenter == plan.view.datacenter)
         };
         if !others.iter().all(|node| near(node) && *node != plan.view.me) {
-            let what = "a write is passed on to other owners of the same data center only";
+            let what = "a write can be relayed only to owners in the same data center";
             return Err(Refusal::Malformed(what.to_string()));
         }
         plan.stamp = stamp;
@@ -196,8 +196,9 @@ impl Crossing {
         let told = match answer {
             Ok(Reply::Relayed(told)) => told,
             other => {
-                let unexpected =
-                    |reply: Reply| Refusal::Unknown(format!("unexpected answer {}", reply.name()));
+                let unexpected = |reply: Reply| {
+                    Refusal::Unknown(format!("unexpected response {}", reply.name()))
+                };
                 let why = other.map_or_else(|why| why, unexpected);
                 tracing::debug!(%forwarder, ?why, "a forwarder failed");
                 if !slow {

@@ -16,7 +16,7 @@ use crate::replica::LocalError;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     /// Too few replicas answered and no more can. A retry helps once nodes are back.
-    #[error("{acks} of {required} required replicas answered{}", missing(.short))]
+    #[error("{acks} of {required} required replicas responded{}", missing(.short))]
     QuorumNotReached {
         /// Replicas that did.
         acks: u32,
@@ -40,7 +40,7 @@ pub enum RequestError {
         may_be_stored: bool,
     },
     /// Refused early because too much is in flight. A retry after the pause helps.
-    #[error("too much is in flight")]
+    #[error("too many requests in flight")]
     Overloaded {
         /// Suggested pause in milliseconds.
         retry_after_ms: u64,
@@ -95,7 +95,7 @@ pub enum RequestError {
     },
     /// Too few owners are up, and whoever could stand in keeps as many copies as it may. Nothing was
     /// applied. A retry helps once owners are back or others have room.
-    #[error("a stand-in keeps as many copies as it may")]
+    #[error("a fallback node has reached handoff.standins_max_bytes")]
     StandInsFull,
     /// A disk failed under this node. Another node can serve the request.
     #[error("the disk failed: {reason}")]
@@ -109,13 +109,13 @@ pub enum RequestError {
     #[error("the cluster is not formed yet")]
     NotFormed,
     /// The key changed hands before anything was done: other nodes coordinate it now. Nothing was applied.
-    #[error("the key changed hands by the cluster document of epoch {epoch}")]
+    #[error("the key's owners changed in epoch {epoch}")]
     Moved {
         /// The epoch of the document that says so.
         epoch: u64,
     },
     /// This node cannot serve: draining, retired, or behind the newest document. Another can.
-    #[error("this node does not serve now: {reason}")]
+    #[error("this node is not serving data: {reason}")]
     NotServing {
         /// Why.
         reason: String,
@@ -124,16 +124,12 @@ pub enum RequestError {
 
 /// Why something is refused while a node of the cluster could not read it.
 pub fn needs_0_3(what: &str, older: NodeId) -> String {
-    format!(
-        "{what} cannot be read by node {older} yet. try: again once every node runs 0.3 or newer"
-    )
+    format!("{what} cannot be read by node {older} yet. try: upgrade every node to 0.3 or newer")
 }
 
 /// Why a list of all buckets is refused while a node of the cluster knows none.
 pub fn needs_0_4(older: NodeId) -> String {
-    format!(
-        "node {older} cannot list all buckets yet. try: again once every node runs 0.4 or newer"
-    )
+    format!("node {older} cannot list all buckets yet. try: upgrade every node to 0.4 or newer")
 }
 
 /// Where acknowledgements are missing, in words.

@@ -66,7 +66,7 @@ impl<T: 'static> Asker<T> {
 
     /// Asks in a task of its own.
     pub fn ask(&self, node: NodeId, call: impl Future<Output = Result<T, Refusal>> + 'static) {
-        let late = || Err(Refusal::Unknown("no answer before the deadline".to_string()));
+        let late = || Err(Refusal::Unknown("no response before the deadline".to_string()));
         let by = tokio::time::timeout_at(self.deadline, call);
         self.run(node, by.map(move |said| said.unwrap_or_else(|_| late())));
     }
@@ -171,7 +171,7 @@ impl Coordinate {
             let call = this.merge_there(&plan, node, &delta, durability, deadline);
             let said = match tokio::time::timeout_at(deadline, call).await {
                 Ok(said) => said,
-                Err(_) => Err(Refusal::Unknown("no answer before the deadline".to_string())),
+                Err(_) => Err(Refusal::Unknown("no response before the deadline".to_string())),
             };
             if node != plan.view.me {
                 this.learned.note_task(node, asked.elapsed());
@@ -340,7 +340,7 @@ fn stored(reply: Reply) -> Result<Stored, Refusal> {
     match reply {
         Reply::Applied => Ok(None),
         Reply::Outranked { dots, stamp } => Ok(Some(Outranked { dots, stamp })),
-        other => Err(Refusal::Unknown(format!("unexpected answer {}", other.name()))),
+        other => Err(Refusal::Unknown(format!("unexpected response {}", other.name()))),
     }
 }
 
@@ -348,7 +348,7 @@ fn stored(reply: Reply) -> Result<Stored, Refusal> {
 fn set_of(reply: Reply) -> Result<SiblingSet, Refusal> {
     match reply {
         Reply::Set(bytes) => SiblingSet::decode(&bytes)
-            .map_err(|e| Refusal::ReadFailed(format!("an unreadable set: {e}"))),
-        other => Err(Refusal::ReadFailed(format!("unexpected answer {}", other.name()))),
+            .map_err(|e| Refusal::ReadFailed(format!("cannot decode the record: {e}"))),
+        other => Err(Refusal::ReadFailed(format!("unexpected response {}", other.name()))),
     }
 }

@@ -51,7 +51,7 @@ impl Coordinate {
         deadline: Instant,
     ) -> Result<Answer, Refusal> {
         let order = postcard::to_allocvec(order)
-            .map_err(|e| Refusal::Malformed(format!("the request does not encode: {e}")))?;
+            .map_err(|e| Refusal::Malformed(format!("cannot encode the request: {e}")))?;
         let request = match stand_in {
             true => Request::CoordinateAsStandIn(order.into()),
             false => Request::Coordinate(order.into()),
@@ -68,8 +68,8 @@ impl Coordinate {
         self.learned.note_task(node, asked.elapsed());
         match reply? {
             Reply::Coordinated(bytes) => postcard::from_bytes(&bytes)
-                .map_err(|e| Refusal::Unknown(format!("an unreadable answer: {e}"))),
-            other => Err(Refusal::Unknown(format!("unexpected answer {}", other.name()))),
+                .map_err(|e| Refusal::Unknown(format!("cannot decode the response: {e}"))),
+            other => Err(Refusal::Unknown(format!("unexpected response {}", other.name()))),
         }
     }
 }
@@ -147,7 +147,7 @@ pub(super) async fn any(
         let Some(epoch) = told.max(this.overtaken(&plan)).filter(|_| again < deadline) else {
             return Err(error);
         };
-        tracing::debug!(epoch, %error, "nobody coordinates by the document of this plan");
+        tracing::debug!(epoch, %error, "no coordinator accepted the request under its cluster document; retrying");
         match epoch > plan.view.epoch() {
             true => this.hears_of(epoch, deadline).await?,
             false => tokio::time::sleep_until(again).await,
@@ -200,7 +200,7 @@ impl<'a> Trial<'a> {
             }
             Ok(answer) => return Some(Ok(Done::There(answer))),
             Err(Refusal::Unknown(reason)) if !read => {
-                tracing::debug!(%node, reason, "a forwarded write is unknown");
+                tracing::debug!(%node, reason, "the outcome of a forwarded write is unknown");
                 return Some(Err(self.unknown()));
             }
             Err(failure) => {

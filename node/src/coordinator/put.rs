@@ -26,7 +26,7 @@ fn writes(this: &Coordinate, plan: &Plan, request: &PutRequest) -> Result<Writes
     if plan.settings.mode != Mode::Redis {
         let bucket = String::from_utf8_lossy(&plan.bucket);
         return Err(refused(format!(
-            "a hash or a set belongs into a bucket of the mode `redis`, and `{bucket}` is none. \
+            "a hash or a set requires a bucket in `redis` mode, and `{bucket}` has another mode. \
              try: kvasir bucket set redis-0 --sloppy true"
         )));
     }

@@ -41,7 +41,7 @@ pub(super) async fn covering(
     let found = match route::get(this, read).await {
         Ok(found) => found.set,
         Err(error) => {
-            tracing::debug!(%error, "a repeated put goes on without having seen the first one");
+            tracing::debug!(%error, "cannot read the first attempt of a retried put; writing anyway");
             return Ok(request);
         }
     };

@@ -83,7 +83,7 @@ impl Seats {
             let me = plan.view.me;
             let place = plan.owners().iter().find(|o| o.datacenter == plan.view.datacenter);
             let owner = place.ok_or_else(|| RequestError::NotServing {
-                reason: "this node can stand in for no owner of the key".to_string(),
+                reason: "this node is not a fallback node for any owner of the key".to_string(),
             })?;
             tally.stand_in(owner.node, me)?;
             seats.seated.insert(me, owner.node);
@@ -143,7 +143,10 @@ impl Seats {
             });
             if node != view.me && view.rank(node) > 0 && has_next {
                 tally.fail(node)?;
-                self.failed(node, &Refusal::Unknown("silent and suspected".to_string()));
+                self.failed(
+                    node,
+                    &Refusal::Unknown("the node is suspect and has not responded".to_string()),
+                );
             }
         }
         Ok(())

@@ -254,13 +254,13 @@ impl Coordinate {
         } else {
             match self.call(plan, node, Request::Scan(scan), deadline).await? {
                 Reply::Scanned(scanned) => scanned,
-                other => return Err(failed(format!("unexpected answer {}", other.name()))),
+                other => return Err(failed(format!("unexpected response {}", other.name()))),
             }
         };
         let seen = read(plan, scanned, values);
-        let seen = seen.map_err(|e| failed(format!("an unreadable page: {e}")))?;
+        let seen = seen.map_err(|e| failed(format!("cannot decode the page: {e}")))?;
         let end = Place::behind_hash(partition.range().1);
-        seen.page.check(&from, end.as_ref()).map_err(|e| failed(format!("a wrong page: {e}")))?;
+        seen.page.check(&from, end.as_ref()).map_err(|e| failed(format!("invalid page: {e}")))?;
         Ok(seen)
     }
 

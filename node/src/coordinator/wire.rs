@@ -384,7 +384,7 @@ impl Answer {
 
 fn get_outcome(found: Found) -> Result<GetOutcome, RequestError> {
     let set = SiblingSet::decode(&found.set).map_err(|e| RequestError::NotServing {
-        reason: format!("the owner's answer is unreadable: {e}"),
+        reason: format!("cannot decode the owner's response: {e}"),
     })?;
     let showing = if found.last_write_wins { Showing::LastWriteWins } else { Showing::Siblings };
     Ok(GetOutcome {

@@ -112,7 +112,7 @@ impl Coordinate {
         deadline: Instant,
     ) -> Result<Reply, Refusal> {
         let Some(address) = plan.view.reachable(node) else {
-            return Err(Refusal::NotServing("it is down".to_string()));
+            return Err(Refusal::NotServing("the node is down".to_string()));
         };
         let head = (Some(plan.route), plan.stamp);
         let answer = loop {

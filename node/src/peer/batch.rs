@@ -1,7 +1,8 @@
-//! Several keys of one bucket in one frame, so that a pipeline costs a replica about as much as one request.
+//! Request batching: several keys of one bucket in one frame, so a pipeline costs a replica about
+//! as much as one request.
 //!
-//! Sender and receiver must have the same cluster document in force: then both mean the same entry of every partition, and
-//! no key has to name its own. A node that has another one refuses the whole frame, and the keys are asked for one by one.
+//! Both nodes must use the same cluster document, so that no key needs to name its partition entry.
+//! Otherwise the receiver refuses the whole frame and the keys are requested one by one.
 
 use bytes::Bytes;
 use kvasir_core::limits::{BUCKET_MAX_BYTES, KEY_MAX_BYTES};

@@ -10,10 +10,10 @@ pub enum BodyError {
     #[error("undecodable body: {0}")]
     Undecodable(String),
     /// Bytes are left over behind the value.
-    #[error("{0} bytes behind the end of the body")]
+    #[error("{0} trailing bytes after the body")]
     Trailing(usize),
     /// A bucket or key is empty or too long.
-    #[error("{what} of {bytes} bytes; it has 1 to {limit}")]
+    #[error("{what} of {bytes} bytes; the length must be 1 to {limit}")]
     OutOfBounds {
         /// What breaks its bound.
         what: &'static str,

@@ -1,10 +1,10 @@
-//! Tells a request that arrives a second time on its connection from a new one.
+//! Request deduplication on a peer connection.
 //!
-//! Working on a forwarded write twice would mint two dots for it, and a client's token covers only one:
-//! the other would come back as a sibling after the value was overwritten. Request ids rise by one on a
-//! connection, and frames may overtake each other, so a window of ids is kept as bits, as receivers that
-//! guard against replay do (RFC 6479). What is older than the window counts as seen: it is not worked on,
-//! and whoever asked does not learn its outcome.
+//! Processing a forwarded write twice would mint two dots. The client's causal context covers only
+//! one, so the other would reappear as a sibling after an overwrite. Request ids are consecutive
+//! but frames may be reordered, so ids are kept in an anti-replay bitmap window (RFC 6479). A
+//! request older than the window counts as a duplicate: it is not processed, and its sender does
+//! not learn the outcome.
 
 /// Ids that are told apart; more than a connection may have in work.
 const WINDOW: u64 = 8_192;

@@ -137,19 +137,19 @@ pub enum FrameError {
     #[error("not a frame of the peer protocol")]
     Magic,
     /// The length is below the header's or above the longest frame's.
-    #[error("a frame of {0} bytes; it has {min} to {max}", min = HEADER_BYTES - PREFIX_BYTES, max = HEADER_BYTES - PREFIX_BYTES + BODY_MAX_BYTES)]
+    #[error("a frame of {0} bytes; the length must be {min} to {max}", min = HEADER_BYTES - PREFIX_BYTES, max = HEADER_BYTES - PREFIX_BYTES + BODY_MAX_BYTES)]
     Length(u32),
     /// The checksum does not match: bytes were damaged on their way.
     #[error("the checksum of a frame does not match")]
     Checksum,
     /// A header version that is not spoken here.
-    #[error("frame version {0} is not spoken here; version {VERSION} is")]
+    #[error("frame version {0} is not supported; this node uses version {VERSION}")]
     Version(u8),
     /// A kind that does not exist.
-    #[error("frame kind {0} does not exist")]
+    #[error("unknown frame kind {0}")]
     Kind(u8),
     /// A class that does not exist.
-    #[error("frame class {0} does not exist")]
+    #[error("unknown frame class {0}")]
     Class(u8),
     /// Flags that do not exist, bytes that must be 0 and are not, or a partition that cannot be.
     #[error("the header of a frame is not canonical")]

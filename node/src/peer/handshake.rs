@@ -1,15 +1,15 @@
-//! Who may talk to whom: the first frame of each side, and the last.
+//! Peer handshake: the first frame of each side (hello) and the last (goodbye).
 //!
-//! The side that dialed says hello first. The other judges it and answers with its own hello, which
-//! is judged in turn; whoever refuses sends a goodbye with a stable code and closes. Nothing else
-//! is read from a stream before a good hello.
+//! The connecting side sends its hello first. The other side validates it and responds with its
+//! own, which is validated in turn. A side that refuses sends a goodbye with a stable code and
+//! closes. Nothing else is read before a valid hello.
 //!
-//! Refused are: nodes of another cluster (a node that belongs to none yet may talk to any), no
-//! protocol version in common, a node that carries this node's own id (a cloned volume: both would
-//! mint and vote under one name), and bytes that are no hello. A node that dialed itself, by a seed
-//! list that names it, is told so without an alarm: same id and same start. Data is also refused from
-//! the one of two processes with one node id that gossip does not list, while the listed one is alive;
-//! gossip and ballots have rules of their own for it.
+//! A peer is refused if it belongs to another cluster (a node without a cluster may talk to any),
+//! shares no protocol version, sends an invalid hello, or has this node's id (a cloned volume: both
+//! would mint dots and vote under one name). A node that reaches itself through its seed list (same
+//! id, same boot) is told so without an alarm. Of two processes with one id, the one that gossip
+//! does not list cannot send data while the other is alive; gossip and consensus have their own
+//! rules for this.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -126,13 +126,13 @@ impl Hello {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Goodbye {
     /// The other side belongs to another cluster. Check seeds and addresses.
-    #[error("it belongs to another cluster, {cluster}")]
+    #[error("the refusing node belongs to another cluster, {cluster}")]
     OtherCluster {
         /// The cluster of whoever says goodbye.
         cluster: ClusterId,
     },
     /// No protocol version in common. Upgrade one side at a time, never over two versions.
-    #[error("no common protocol version: it speaks {min} to {max}")]
+    #[error("no common protocol version: the refusing node supports {min} to {max}")]
     Protocol {
         /// Lowest version of whoever says goodbye.
         min: u8,
@@ -140,28 +140,28 @@ pub enum Goodbye {
         max: u8,
     },
     /// Two live nodes carry one id: a volume was copied. Stop one and empty its volume.
-    #[error("it carries the same node id: a volume was copied")]
+    #[error("both nodes have the same node id: a volume was cloned")]
     OwnId,
     /// The node dialed itself. Harmless.
-    #[error("it is this node itself")]
+    #[error("the node connected to itself")]
     Yourself,
     /// The first bytes are no hello, or came too late.
-    #[error("the connection did not begin with a hello")]
+    #[error("the connection did not begin with a handshake")]
     Garbage,
     /// Bytes that are no frame came in the middle of a connection.
     #[error("framing was lost")]
     FramingLost,
     /// Too many connections. A retry later helps.
-    #[error("it has too many connections")]
+    #[error("the refusing node has too many connections")]
     Busy,
     /// The node draws to an end. Another node serves.
-    #[error("it is shutting down")]
+    #[error("the node that closed the connection is shutting down")]
     Draining,
     /// Another node than the one that was wanted answers at this address.
-    #[error("another node answers at this address")]
+    #[error("a different node is listening at this address")]
     OtherNode,
     /// A later start of the same node id is alive: a volume was copied. Data is taken from that one alone.
-    #[error("another process that carries the same node id is alive: a volume was copied")]
+    #[error("another process with the same node id is running: a volume was cloned")]
     Twin,
 }
 

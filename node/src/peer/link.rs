@@ -305,7 +305,7 @@ impl Link {
         };
         if self.closed.get() {
             return End::NotOpened(CallError::NotSent(
-                "the connection was closed here".to_string(),
+                "the connection was closed locally".to_string(),
             ));
         }
         add(&shared.stats.dialed, 1);
@@ -325,10 +325,10 @@ impl Link {
         let taken = |id: u64, sent: bool| self.taken(id, sent);
         let end = tokio::select! {
             biased;
-            () = self.ended.notified() => End::Lost("the connection was closed here".to_string()),
+            () = self.ended.notified() => End::Lost("the connection was closed locally".to_string()),
             end = self.read(shared, &mut reader, &hello) => end,
             written = wire.pump(&self.outbox, &mut writer, &taken) => match written {
-                Ok(()) => End::Lost("the connection was closed here".to_string()),
+                Ok(()) => End::Lost("the connection was closed locally".to_string()),
                 Err(error) => End::Lost(format!("writing failed: {error}")),
             },
         };
@@ -342,7 +342,7 @@ impl Link {
         let not_sent = |what: &str| CallError::NotSent(format!("{}: {what}", self.key.address));
         let dialed = timeout(shared.limits.connect, shared.net.dial(&self.key.address)).await;
         let stream = dialed
-            .map_err(|_| not_sent("connecting took too long"))?
+            .map_err(|_| not_sent("the connection attempt timed out"))?
             .map_err(|error| not_sent(&error.to_string()))?;
         let deadline = Instant::now() + shared.limits.connect;
         let mine = shared.me.hello();
@@ -355,12 +355,12 @@ impl Link {
         };
         let frame: Result<Frame, ReadEnd> = timeout_at(deadline, hello)
             .await
-            .map_err(|_| not_sent("it accepted the connection and said nothing"))?;
+            .map_err(|_| not_sent("the peer accepted the connection but sent no handshake"))?;
         let frame = match frame {
             Ok(frame) => frame,
             Err(ReadEnd::NoFrame(error)) => {
                 shared.stats.bad_frame(&self.key.address, error);
-                return Err(not_sent("no Kvasir node answers there"));
+                return Err(not_sent("the peer is not a Kvasir node"));
             }
             Err(end) => return Err(not_sent(&end.to_string())),
         };
@@ -416,7 +416,7 @@ impl Link {
                 }
                 FrameKind::Hello | FrameKind::Request | FrameKind::Notice => {
                     return End::Lost(
-                        "it sent a frame that only the dialing side sends".to_string(),
+                        "the peer sent a frame that only the connecting side may send".to_string(),
                     );
                 }
             }
@@ -437,7 +437,7 @@ impl Link {
         let answer = Reply::decode(&frame.body).map(|reply| Answer { reply, generation });
         let answer = answer.map_err(|error| {
             add(&shared.stats.bad_bodies, 1);
-            CallError::Unknown(format!("the answer does not decode: {error}"))
+            CallError::Unknown(format!("cannot decode the response: {error}"))
         });
         let _ = waiter.answer.send(answer);
     }

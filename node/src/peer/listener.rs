@@ -350,7 +350,7 @@ impl Shared {
             biased;
             written = &mut written => {
                 if let Err(error) = written {
-                    tracing::debug!(node = %hello.node, "answers cannot be written: {error}");
+                    tracing::debug!(node = %hello.node, "cannot write responses: {error}");
                 }
                 return;
             }
@@ -403,7 +403,7 @@ impl Shared {
                         && !self.handler.takes_repeats() =>
                 {
                     add(&self.stats.repeated, 1);
-                    tracing::debug!(node = %hello.node, "a request arrived twice");
+                    tracing::debug!(node = %hello.node, "duplicate request");
                 }
                 FrameKind::Request | FrameKind::Notice => {
                     self.request(&frame, hello, outbox, &load);
@@ -467,7 +467,7 @@ impl Shared {
         }
         let handled = self.handler.handle(from, request, head);
         timeout_at(head.deadline, handled).await.unwrap_or_else(|_| {
-            Reply::Refused(Refusal::Unknown("the deadline passed during the work".to_string()))
+            Reply::Refused(Refusal::Unknown("the deadline passed during processing".to_string()))
         })
     }
 
@@ -479,7 +479,7 @@ impl Shared {
         load: &Load,
     ) -> Result<(Request, Option<Permit>), Refusal> {
         if self.draining.get() {
-            return Err(Refusal::NotServing("it is shutting down".to_string()));
+            return Err(Refusal::NotServing("the node is shutting down".to_string()));
         }
         if frame.header.deadline_left_ms == 0 {
             return Err(Refusal::Deadline);
@@ -530,8 +530,8 @@ impl Shared {
             let refusal = match (only_reads || self.handler.only_tells(&reply), too_long) {
                 (true, true) => Refusal::TooLarge { bytes: body.len() as u64 },
                 (true, false) => Refusal::Overloaded { retry_after_ms: OVERLOAD_PAUSE_MS },
-                (false, true) => Refusal::Unknown("its answer is too long".to_string()),
-                (false, false) => Refusal::Unknown("its answer found no room".to_string()),
+                (false, true) => Refusal::Unknown("the response is too large".to_string()),
+                (false, false) => Refusal::Unknown("the response queue is full".to_string()),
             };
             body = Reply::Refused(refusal).encode();
         }

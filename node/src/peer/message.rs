@@ -266,19 +266,19 @@ pub enum Refusal {
         epoch: u64,
     },
     /// The newest document does not name this node for the partition. Ask an owner.
-    #[error("this node owns no copy of the key (document epoch {epoch})")]
+    #[error("this node is not an owner of the key (document epoch {epoch})")]
     NotOwner {
         /// Epoch of the newest document here.
         epoch: u64,
     },
     /// Too much is in flight. A retry after the pause helps.
-    #[error("too much is in flight, retry after {retry_after_ms} ms")]
+    #[error("too many requests in flight, retry after {retry_after_ms} ms")]
     Overloaded {
         /// Suggested pause in milliseconds.
         retry_after_ms: u64,
     },
     /// The deadline had passed before the work began.
-    #[error("the deadline passed before the work began")]
+    #[error("the deadline passed before processing began")]
     Deadline,
     /// The context names a write that this node never made.
     #[error("{0}")]
@@ -287,7 +287,7 @@ pub enum Refusal {
     #[error("malformed request: {0}")]
     Malformed(String),
     /// The node draws to an end, or serves nothing yet. Another node can.
-    #[error("the node does not serve now: {0}")]
+    #[error("the node is not serving data: {0}")]
     NotServing(String),
     /// The disk takes no more writes. A retry helps once there is room.
     #[error("the disk is full")]
@@ -299,7 +299,7 @@ pub enum Refusal {
     #[error("the read failed: {0}")]
     ReadFailed(String),
     /// The answer is longer than a frame may be. A retry does not help.
-    #[error("the answer has {bytes} bytes, more than a frame may carry")]
+    #[error("the response of {bytes} bytes exceeds the frame size limit")]
     TooLarge {
         /// Its length.
         bytes: u64,
@@ -308,16 +308,16 @@ pub enum Refusal {
     #[error("the outcome is unknown: {0}")]
     Unknown(String),
     /// The node keeps as many stand-in copies as it may. Another may stand in.
-    #[error("the node keeps as many stand-in copies as it may")]
+    #[error("the node has reached its limit for fallback replicas (handoff.standins_max_bytes)")]
     StandInsFull,
     /// What the request carries was read or minted too long ago. Reading the store again helps.
-    #[error("the data is stamped too old; this node is at generation {generation}")]
+    #[error("the data's generation is too old; this node is at generation {generation}")]
     OldGeneration {
         /// That of the node; 0 when it has none yet.
         generation: u64,
     },
     /// The newest document does not list the sender. Nothing helps until it does.
-    #[error("the sender is no member as of epoch {epoch}")]
+    #[error("the sender is not a member as of epoch {epoch}")]
     NotListed {
         /// Epoch of the newest document here.
         epoch: u64,

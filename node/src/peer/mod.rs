@@ -1,4 +1,4 @@
-//! Frames between nodes: one connection per peer and class, many requests on it at once.
+//! The peer protocol: framed requests multiplexed over one connection per peer and traffic class.
 //!
 //! [`frame`] lays out bytes, [`handshake`] decides who may talk to whom, [`message`] says what is asked
 //! and answered, [`pool`] dials and calls, [`listener`] accepts and dispatches. Both sides take any

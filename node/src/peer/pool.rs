@@ -113,7 +113,7 @@ impl Peers {
         let posted = body_of(&request)
             .and_then(|body| self.post(&link, header, body, Some(deadline)).map(Waiting::forget));
         if let Err(error) = posted {
-            tracing::debug!(%address, notice = request.name(), "notice lost: {error}");
+            tracing::debug!(%address, notice = request.name(), "one-way message dropped: {error}");
         }
     }
 
@@ -189,7 +189,7 @@ fn body_of(request: &Request) -> Result<Bytes, CallError> {
     let body = request.encode();
     if body.len() > BODY_MAX_BYTES {
         let length = body.len();
-        return Err(CallError::NotSent(format!("{length} bytes are more than a frame may carry")));
+        return Err(CallError::NotSent(format!("{length} bytes exceed the frame size limit")));
     }
     Ok(body.into())
 }

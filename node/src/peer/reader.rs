@@ -21,7 +21,7 @@ const READ_BYTES: usize = 16 * 1024;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReadEnd {
     /// The other side closed between two frames.
-    #[error("the other side closed the connection")]
+    #[error("the peer closed the connection")]
     Closed,
     /// The stream broke, or ended inside a frame.
     #[error("the connection broke: {0}")]
@@ -33,7 +33,7 @@ pub(super) enum ReadEnd {
     #[error("the connection was idle")]
     Idle,
     /// A frame began and did not end, or the first one did not come in time.
-    #[error("the other side stopped in the middle of a frame")]
+    #[error("the peer stalled in the middle of a frame")]
     Stalled,
 }
 

@@ -1,4 +1,5 @@
-//! What a worker answers to anti-entropy of another node: sums, keys that the other lacks, sets to merge.
+//! The responding side of anti-entropy: returns Merkle tree hashes and keys that the peer lacks,
+//! and merges its records.
 
 use std::sync::PoisonError;
 
@@ -32,7 +33,7 @@ impl Handler {
                         && piece.node.above(partition.k) == Node::of(partition)
                 };
                 if !pieces.iter().all(inside) {
-                    return Err(malformed("a piece outside the partition"));
+                    return Err(malformed("a key range is outside the partition"));
                 }
                 replica.compare(&pieces, bucket.as_ref()).await?
             }
@@ -97,11 +98,11 @@ impl Handler {
 fn key_in(ring: &Ring, partition: Partition, held: &Held) -> Result<TableKey, Refusal> {
     let bounded = |bytes: &Bytes, most| (1..=most).contains(&bytes.len());
     if !bounded(&held.bucket, BUCKET_MAX_BYTES) || !bounded(&held.key, KEY_MAX_BYTES) {
-        return Err(malformed("a bucket or key that is empty or too long"));
+        return Err(malformed("a bucket or key is empty or too long"));
     }
     let (hash, at) = ring.locate(&held.bucket, &held.key);
     match at == partition {
         true => Ok(TableKey::new(hash, &held.bucket, &held.key)),
-        false => Err(malformed("a key outside the partition")),
+        false => Err(malformed("a key is outside the partition")),
     }
 }

@@ -1,4 +1,5 @@
-//! Answers about several keys in one frame: all of them by the document that both sides have in force, or none.
+//! Batched peer requests: all keys of a frame are served under the cluster document that both nodes
+//! use, or none is.
 
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -1,5 +1,5 @@
-//! What a worker does with a question from another node: checks that both mean the same partition
-//! entry, hands it to the room that answers it, and turns that room's errors into refusals.
+//! Peer request handler: checks that both nodes use the same partition entry, dispatches the
+//! request, and maps errors to refusals.
 
 mod anti_entropy;
 mod batch;
@@ -234,7 +234,7 @@ impl Handler {
         let piece = self.coordinate.replica.piece((views, me), to, from, rate).await;
         let piece = piece?;
         let Some((entries, next)) = piece else {
-            let why = "this copy is not to be given to the asker now";
+            let why = "this replica cannot be streamed to the requesting node now";
             return Err(Refusal::NotServing(why.to_string()));
         };
         let (weight, piece) = (moving::weight(&entries), (entries, next));
@@ -249,7 +249,7 @@ impl Handler {
         let coordinate = &self.coordinate;
         let report = self.moving.report(&coordinate.views, coordinate.replica.store());
         let bytes = postcard::to_allocvec(&report)
-            .map_err(|e| Refusal::Unknown(format!("the report does not encode: {e}")))?;
+            .map_err(|e| Refusal::Unknown(format!("cannot encode the report: {e}")))?;
         Ok(Reply::MoveReport(bytes.into()))
     }
 
@@ -284,7 +284,9 @@ impl Handler {
         let (_, route) = self.judged(sent, Duty::Answer).await?;
         let partition = route.partition;
         if part.depth < partition.k || part.above(partition.k) != Node::of(partition) {
-            return Err(Refusal::Malformed("a sum outside the partition".to_string()));
+            return Err(Refusal::Malformed(
+                "a Merkle tree hash is outside the partition".to_string(),
+            ));
         }
         let sum = self.coordinate.replica.trees().sum(part);
         drop(self.enter(route)?);
@@ -298,8 +300,8 @@ impl Handler {
         deadline: Instant,
         stand_in: bool,
     ) -> Result<Reply, Refusal> {
-        let order: Order =
-            postcard::from_bytes(&order).map_err(|e| Refusal::Malformed(format!("order: {e}")))?;
+        let order: Order = postcard::from_bytes(&order)
+            .map_err(|e| Refusal::Malformed(format!("forwarded request: {e}")))?;
         // By the document of whoever hands it over this node may own the key, and not yet by its own.
         if let Some(route) = sent.route
             && route.version > self.coordinate.views.load().epoch()
@@ -315,7 +317,7 @@ impl Handler {
         // Never handed over again, whoever owns the key by now.
         let answer = Answer::from(self.coordinate.here(&request).await);
         let bytes = postcard::to_allocvec(&answer)
-            .map_err(|e| Refusal::Unknown(format!("the answer does not encode: {e}")))?;
+            .map_err(|e| Refusal::Unknown(format!("cannot encode the response: {e}")))?;
         Ok(Reply::Coordinated(bytes.into()))
     }
 
@@ -334,7 +336,7 @@ impl Handler {
         }
         let say = self.holder.answer(&view, route.partition, ask).await;
         let bytes = postcard::to_allocvec(&say)
-            .map_err(|e| Refusal::Unknown(format!("the answer does not encode: {e}")))?;
+            .map_err(|e| Refusal::Unknown(format!("cannot encode the response: {e}")))?;
         Ok(Reply::Message(bytes.into()))
     }
 
@@ -415,11 +417,11 @@ fn stored(above: Option<Outranked>) -> Reply {
 }
 
 fn not_formed() -> Refusal {
-    Refusal::NotServing("the cluster is not formed here yet".to_string())
+    Refusal::NotServing("this node is not part of a cluster yet".to_string())
 }
 
 fn set_of(bytes: &Bytes) -> Result<SiblingSet, Refusal> {
-    SiblingSet::decode_shared(bytes).map_err(|e| Refusal::Malformed(format!("sibling set: {e}")))
+    SiblingSet::decode_shared(bytes).map_err(|e| Refusal::Malformed(format!("record: {e}")))
 }
 
 /// A forwarded request is not forwarded again.

@@ -30,7 +30,7 @@ pub fn encode<T: Serialize>(message: &T) -> Bytes {
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     match postcard::take_from_bytes(bytes) {
         Ok((message, [])) => Ok(message),
-        Ok((_, rest)) => Err(format!("{} bytes behind the end of a message", rest.len())),
+        Ok((_, rest)) => Err(format!("{} trailing bytes after the message", rest.len())),
         Err(error) => Err(error.to_string()),
     }
 }

@@ -1,8 +1,9 @@
-//! Room on the volume: values are refused while there is little, so that deletes, merges and votes go on.
+//! Disk space reserve: values are refused when space is low, so that deletes, compactions and
+//! consensus votes continue.
 //!
-//! A store on a full disk can do nothing, not even give back the space of what is deleted. So the last part of a
-//! volume is kept (`storage.reserve`): from there on this node takes tombstones and no values, its requests are
-//! coordinated by owners that have room, and the copies that it misses come once it has some again.
+//! On a completely full disk a store cannot even free the space of deleted data, so part of the
+//! volume is reserved (`storage.reserve`). Within the reserve this node accepts only tombstones,
+//! other owners coordinate its requests, and missed writes are repaired once space is available.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
@@ -40,11 +41,13 @@ impl Room {
                 true => tracing::warn!(
                     free,
                     reserve,
-                    "the disk is full: other nodes store new values, this one takes deletes. make room or add nodes"
+                    "the disk is full: this node accepts only deletes, and other nodes store new \
+                     values. Free disk space or add nodes"
                 ),
                 false => tracing::info!(
                     free,
-                    "the disk has room again: what was missed comes from other copies"
+                    "disk space is available again; missed writes will be repaired from other \
+                     replicas"
                 ),
             }
         }

@@ -33,23 +33,23 @@ pub enum LocalError {
     #[error("the key holds a number, a hash or a set")]
     HoldsParts,
     /// This node keeps as many stand-in copies as it may. Another may stand in.
-    #[error("this node keeps as many stand-in copies as it may")]
+    #[error("this node has reached its limit for fallback replicas (handoff.standins_max_bytes)")]
     StandInsFull,
     /// What was to be merged was read or minted too long ago. Whoever sent it reads its store again.
-    #[error("it is stamped with generation {stamp}; this node is at {own}")]
+    #[error("the data has generation {stamp}; this node is at {own}")]
     OldGeneration {
         stamp: u64,
         /// The generation of this node; 0 when it has none yet.
         own: u64,
     },
     /// Stand-in copies of an earlier start are still being counted. A retry helps in a moment.
-    #[error("the stand-in copies of an earlier start are still being counted")]
+    #[error("the hint store is still being scanned after startup")]
     NotCounted,
     /// The volume has little room left, which is kept for deletes. Another node may store the value.
-    #[error("the disk is full: what room is left is kept for deletes")]
+    #[error("the disk is full: the remaining space is reserved for deletes")]
     NoRoom,
     /// A message names a place that is no key.
-    #[error("a place that is no key")]
+    #[error("the position is not a valid key")]
     Place,
 }
 

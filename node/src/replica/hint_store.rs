@@ -1,22 +1,24 @@
-//! What this node keeps for owners that were down: stand-in copies, which were counted, and hints.
+//! The hint store for hinted handoff: fallback replicas, which counted towards a sloppy quorum, and
+//! hints.
 //!
-//! Both live in a store of their own beside that of owned data (`standins/` next to `store/`), so that
-//! neither a scan nor a range drop of a partition ever meets them, and so that they can be found without
-//! reading what this node owns. Same engine, same format:
+//! It is a separate store (`standins/` next to `store/`), so partition scans and range drops never
+//! touch its entries, and finding them does not require reading owned data. The engine and format
+//! are the same:
 //!
 //! ```text
-//! stand-in copy   table key of the client's key -> 0x80 | stamp u64 | record (`version/record.rs`)
+//! fallback        table key of the client's key -> 0x80 | stamp u64 | record (`version/record.rs`)
 //! hint            hash | 0 | node id (16) | bucket length (1) | bucket | key -> first seen u64 | writes u64
 //! ```
 //!
-//! The stamp of a copy is the lowest generation that anything in it came with (reclaim counts on it). A copy
-//! without one, as earlier versions wrote it, counts as older than any.
+//! The stamp of a fallback replica is the lowest generation of any write in it; reclaim relies on
+//! this. An entry without a stamp counts as older than any other.
 //!
-//! No client's bucket is empty, so the two never meet. A hint holds no value: whoever writes one is an
-//! owner, and hands back what it holds itself.
+//! Bucket names are never empty, so the two key spaces are disjoint. A hint holds no value: its
+//! writer is an owner and sends its own record.
 //!
-//! Invariants: a stand-in copy leaves only by [`StandIns::erase_copy`], for exactly the bytes that every
-//! owner stored; neither age nor cap drops one. At the cap the write is refused before it is applied.
+//! Invariants: a fallback replica is removed only by [`StandIns::erase_copy`], for exactly the
+//! bytes that every owner stored, never by age or size. At the limit a write is refused before it
+//! is applied.
 
 use std::sync::Arc;
 

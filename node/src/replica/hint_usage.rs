@@ -1,9 +1,9 @@
-//! How much is kept for others: by kind for the caps, and by the first bits of the hash, so that a
-//! hand-back looks only where something is.
+//! Hint store usage: by kind, to enforce the limits, and by hash prefix (a shelf), so hinted
+//! handoff skips empty ranges.
 //!
-//! Invariants: the sums are those of the store's entries once [`Shelves::counted`] was told what was
-//! there at the start; no growth passes a cap, because the check and the sum are one step. Nothing is
-//! taken before the count.
+//! Invariants: the totals match the store once [`Shelves::counted`] has the result of the startup
+//! scan, and nothing is accepted before that. No limit is exceeded, because the check and the
+//! update are atomic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};

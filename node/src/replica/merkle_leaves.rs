@@ -1,13 +1,15 @@
-//! Comparing the copies of a key by the leaves of the hash trees, which spares the second owner a lookup.
+//! Digest reads from Merkle tree leaves, which save the second owner a lookup.
 //!
-//! A leaf stands for the sets of all keys under it. So where the leaves of two owners are equal, so are their copies of the
-//! key; where they differ, that may be for a neighbour, and the owner that is asked reads its copy after all.
+//! A leaf covers the records of all keys under it. If two owners have equal leaves, their replicas
+//! of the key are equal. A difference may come from a neighbouring key, so the owner then reads its
+//! record.
 //!
-//! An owner that reads nothing notices no damage in its tables: that is left to its own reads and to the scrub.
+//! An owner that skips the lookup does not notice SSTable corruption; its own reads and the scrub
+//! do.
 //!
-//! A change is visible a moment before it is in the tree. Therefore a leaf counts only if its key was idle just before: it
-//! then has every change that anybody could have seen. And it goes with a record that was read only if it was the same before
-//! and after that read.
+//! A change is visible shortly before it reaches the tree. A leaf is therefore used only if the key
+//! was idle just before, so that it includes every visible change. It is paired with a record only
+//! if it was the same before and after the read.
 
 use kvasir_storage::TableKey;
 

@@ -1,9 +1,9 @@
-//! The hash tree of what this node stores, kept by the engine's observer: every change is brought to it in
-//! apply order, its state is stored with each flush, and a start replays what came after.
+//! The Merkle tree of this node's data, maintained as the engine's observer. It sees every change
+//! in apply order and is saved with each flush; later changes are replayed at startup.
 //!
-//! What counts is the canonical set of a record, never the note that a record holds for its own replica.
-//! The key of the digests comes from the cluster document; the member file is read for it before the store
-//! opens. A change that comes without a key puts its part of the tree in doubt instead of being lost.
+//! Only a record's canonical sibling set is hashed, not its replica-local metadata. The digest key
+//! comes from the cluster document, read from the member file before the store opens. A change that
+//! arrives before the key is known marks its part of the tree as unverified.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -57,7 +57,7 @@ pub enum LookError {
     #[error("{0}")]
     Stale(#[from] Stale),
     /// This node belongs to no cluster yet.
-    #[error("the key of the tree is not known yet")]
+    #[error("the Merkle tree's hash key is not known yet")]
     NoKey,
 }
 
@@ -231,9 +231,7 @@ impl Observer for Trees {
         }
         let fingerprint = self.key.get().map_or(0, TreeKey::fingerprint);
         if self.tree.restore(checkpoint, fingerprint) == Restored::Unknown {
-            tracing::info!(
-                "the hash tree of this volume is not usable: it is read from the data again"
-            );
+            tracing::info!("the stored Merkle tree is unusable; rebuilding it from the data");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What one owner does locally: read, mint and merge the record of a key through the engine.
+//! The local replica: reads, writes and merges a key's record through the storage engine.
 //!
 //! The engine runs the closures of this room under the lock of the key, so that reading the old
 //! record, merging or minting, appending to the log and inserting into memory are one step.

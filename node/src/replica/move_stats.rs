@@ -1,4 +1,4 @@
-//! What this node counts of moves, and how fast they may go in each direction.
+//! Statistics and rate limits of incoming and outgoing partition moves.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};

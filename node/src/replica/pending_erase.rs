@@ -1,4 +1,4 @@
-//! Sets that all owners agreed to erase: from then on they are shown to nobody.
+//! Records pending erasure: hidden from the moment all owners agree to erase them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};

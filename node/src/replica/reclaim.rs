@@ -1,11 +1,11 @@
-//! What one owner says and does about tombstones and spent rows that may go (`kvasir_core::reclaim`):
-//! confirms, agrees, erases.
+//! An owner's part in reclaiming tombstones and obsolete version vector rows
+//! (`kvasir_core::reclaim`): confirm, agree, erase.
 //!
-//! Invariants: a set is confirmed only when it is stored durably, exactly; it is erased only if it still is
-//! exactly what all owners agreed on, and never under a generation below the one from which it may.
-//! From the agreement until the erasure it is shown to nobody, so that no other owner is given it again.
-//! Of rows the same holds, but for the last: an owner that is late gives them back, and they go later. No
-//! row of this start is confirmed.
+//! Invariants: a record is confirmed only if exactly that record is durable. It is erased only if
+//! it is still what all owners agreed on, and never before the permitted generation. Between
+//! agreement and erasure it is hidden, so it is not replicated again. Rows follow the same rules
+//! but are not hidden: a late owner may reintroduce them, and they are pruned later. No row of the
+//! current boot is confirmed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -100,7 +100,7 @@ impl Holder {
             match erased {
                 Ok(erased) => erased,
                 Err(error) => {
-                    tracing::warn!(%error, "a tombstone was not erased");
+                    tracing::warn!(%error, "cannot erase a tombstone");
                     false
                 }
             }

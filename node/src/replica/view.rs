@@ -194,7 +194,8 @@ impl View {
     /// # Errors
     /// Why not; [`Refusal::BehindSender`] where the sender knows a newer document.
     pub fn judge(&self, route: Route, duty: Duty) -> Result<(), Refusal> {
-        let not_formed = || Refusal::NotServing("the cluster is not formed here yet".to_string());
+        let not_formed =
+            || Refusal::NotServing("this node is not part of a cluster yet".to_string());
         let ring = &self.formed.as_ref().ok_or_else(not_formed)?.ring;
         let (partition, epoch) = (route.partition, ring.epoch());
         let unused = self.unused(partition);
@@ -226,7 +227,7 @@ impl View {
             Duty::Store if stores => Ok(()),
             Duty::Answer if does(LocalCopy::answers_reads) => Ok(()),
             Duty::StandIn if stores => {
-                let why = "an owner of the key does not stand in for another";
+                let why = "an owner of the key cannot also be its fallback node";
                 Err(Refusal::Malformed(why.to_string()))
             }
             Duty::StandIn if unused.is_none() => Ok(()),

@@ -49,7 +49,7 @@ pub async fn follow(path: PathBuf, access: Access) {
         };
         access.proofs().set_stale(failed.is_some());
         if let Some(error) = failed.as_ref().filter(|_| told != failed) {
-            tracing::warn!(%error, "the last access file stays in force");
+            tracing::warn!(%error, "cannot reload the access file; keeping the previous one");
         }
         told = failed;
         tokio::time::sleep(EVERY).await;

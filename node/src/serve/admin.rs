@@ -95,7 +95,7 @@ async fn follow(path: PathBuf, access: &Access) {
                     tracing::info!(path = %path.display(), "the admin token changed");
                 }
                 if token.is_empty() && !was_empty {
-                    tracing::warn!(path = %path.display(), "the file is empty: no admin token is taken");
+                    tracing::warn!(path = %path.display(), "the admin token file is empty; no admin token is accepted");
                 }
                 was_empty = token.is_empty();
                 None
@@ -104,7 +104,7 @@ async fn follow(path: PathBuf, access: &Access) {
             Err(error) => Some(error.to_string()),
         };
         if let Some(error) = failed.as_ref().filter(|_| !told) {
-            tracing::warn!(%error, "the last admin token stays in force");
+            tracing::warn!(%error, "cannot reload the admin token; keeping the previous one");
         }
         told = failed.is_some();
     }
@@ -114,7 +114,10 @@ fn token(path: &Path) -> Result<String, StartError> {
     let unreadable = |why: String| StartError::Token { path: path.display().to_string(), why };
     let about = std::fs::metadata(path).map_err(|e| unreadable(e.to_string()))?;
     if about.len() > TOKEN_MAX_BYTES {
-        return Err(unreadable(format!("{} bytes are no token", about.len())));
+        return Err(unreadable(format!(
+            "the file is too large for a token ({} bytes)",
+            about.len()
+        )));
     }
     let text = std::fs::read_to_string(path).map_err(|e| unreadable(e.to_string()))?;
     Ok(text.trim().to_string())

@@ -1,6 +1,6 @@
-//! Where other nodes are, by name. A name service that is late or does not answer keeps no node from another that it
-//! reached before: half of the lookups take seconds for the minute in which a cluster still asks the name server of a
-//! machine that lost its power.
+//! DNS cache for peer addresses: slow or failed lookups do not cut a node off from peers that it
+//! has reached before. When a name server's machine loses power, half of all lookups can take
+//! seconds for about a minute.
 
 use std::collections::HashMap;
 use std::io;

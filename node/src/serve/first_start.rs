@@ -15,8 +15,9 @@ pub(super) async fn run(control: &Rc<Control>, single_node: bool) -> Result<(), 
     let node = control.identity.node;
     if !single_node {
         tracing::info!(
-            "this node belongs to no cluster yet. Next: start the other nodes and run `kvasir init` (for this node alone: \
-             `kvasir init --replicas 1`), or add it to a cluster with `kvasir ring apply join {node}`"
+            "this node is not part of a cluster yet. Next: start the other nodes and run `kvasir \
+             init` (for this node alone: `kvasir init --replicas 1`), or add it to a cluster \
+             with `kvasir ring apply join {node}`"
         );
         return Ok(());
     }

@@ -97,7 +97,8 @@ pub fn fit(config: Config, workers: usize, limit: Option<u64>) -> (Config, usize
             cache_bytes = fitted.storage.cache_bytes.0,
             memtable_bytes = fitted.storage.memtable_bytes.0,
             bodies_max_bytes = fitted.http.bodies_max_bytes.0,
-            "this process may take little memory: budgets that the configuration does not set are smaller"
+            "the memory limit is low; reducing the memory budgets that are not set in the \
+             configuration"
         );
     }
     (fitted, workers)

@@ -1,5 +1,5 @@
-//! One process: threads, start, drain, stop. The only room that opens sockets, reads the system clock
-//! and starts threads.
+//! The server process: threads, startup, draining and shutdown. Only this module opens sockets,
+//! reads the system clock and starts threads.
 //!
 //! The main thread is the control thread: gossip, ballots, the admin port, ticks of the store and
 //! signals. Each worker is a thread with a current-thread runtime of its own over the shared store.
@@ -72,7 +72,7 @@ pub fn run(config: Config, faults: Faults, single_node: bool) -> ExitCode {
 fn refuse_huge_pages() {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-        tracing::warn!(%error, "the kernel may back this node's memory by huge pages: it may take twice as much");
+        tracing::warn!(%error, "cannot disable transparent huge pages; memory use may double");
     }
 }
 
@@ -142,13 +142,13 @@ fn start(config: Config, faults: Faults, single_node: bool) -> Result<ExitCode, 
         let opened = tokio::select! {
             biased;
             () = signals.any() => {
-                tracing::info!("stopped while the volume was being opened: the next start does it again");
+                tracing::info!("stopped while opening the volume; recovery runs again at the next start");
                 return Ok(ExitCode::SUCCESS);
             }
             opened = opening => opened,
         };
         let (shared, parts) =
-            opened.map_err(|_| StartError::Thread("opening the volume ended early".to_string()))??;
+            opened.map_err(|_| StartError::Thread("opening the volume was aborted".to_string()))??;
         let own = world(0);
         let mut ports = vec![&config.http.listen[..], &config.peer.listen, &config.admin.listen];
         ports.extend(config.redis.listen.as_deref());
@@ -240,7 +240,9 @@ fn spawn_worker(
         .name(format!("worker-{number}"))
         .spawn(body)
         .map_err(|error| StartError::Thread(error.to_string()))?;
-    opened.recv().map_err(|_| StartError::Thread("a worker ended at its start".to_string()))??;
+    opened
+        .recv()
+        .map_err(|_| StartError::Thread("a worker thread exited during startup".to_string()))??;
     Ok(handle)
 }
 
@@ -284,10 +286,10 @@ async fn leave_slowly(shared: &Shared, signals: &mut Signals, code: u8) {
     shared.leaving.store(true, Relaxed);
     let delay = shared.config.node.drain_delay.0;
     if code == 0 && !delay.is_zero() {
-        tracing::info!(?delay, "stopping: not ready any more, serving on until others took note");
+        tracing::info!(?delay, "stopping: reporting not ready, still serving for node.drain_delay");
         let _ = tokio::time::timeout(delay, signals.any()).await;
     }
-    tracing::info!("stopping: no new work, finishing what is in flight");
+    tracing::info!("stopping: refusing new requests, finishing those in flight");
 }
 
 async fn join(workers: Vec<thread::JoinHandle<()>>, grace: Duration) {
@@ -295,7 +297,7 @@ async fn join(workers: Vec<thread::JoinHandle<()>>, grace: Duration) {
     for worker in workers {
         while !worker.is_finished() {
             if tokio::time::Instant::now() >= deadline {
-                tracing::warn!("a worker did not finish within its grace");
+                tracing::warn!("a worker thread did not finish within the grace period");
                 return;
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -310,10 +312,10 @@ async fn close(shared: &Shared, code: u8) -> ExitCode {
             shared.replica.store().close().await
         };
         match tokio::time::timeout(Duration::from_secs(30), both).await {
-            Ok(Ok(())) => tracing::info!("stopped in good order"),
-            Ok(Err(error)) => tracing::warn!(%error, "the store did not close in good order"),
+            Ok(Ok(())) => tracing::info!("stopped cleanly"),
+            Ok(Err(error)) => tracing::warn!(%error, "the store did not close cleanly"),
             Err(_) => tracing::warn!(
-                "the store did not close in time; the log is replayed at the next start"
+                "the store did not close in time; the commit log is replayed at the next start"
             ),
         }
     }

@@ -102,7 +102,7 @@ impl Net for TcpNet {
     fn listen(&self, address: &str, port: Port) -> io::Result<Box<dyn Listener>> {
         let mut failed = io::Error::new(
             io::ErrorKind::AddrNotAvailable,
-            format!("`{address}` names no address to listen on"),
+            format!("`{address}` does not resolve to a listen address"),
         );
         for candidate in address.to_socket_addrs()? {
             match with_ipv6_or_without(candidate, bind) {

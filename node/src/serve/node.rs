@@ -73,7 +73,8 @@ pub enum StartError {
     Identity(#[from] IdentityError),
     /// The data directory could not be made.
     #[error(
-        "cannot create {path}: {error}. try: --set node.data_dir=DIR, with a directory that this user may write"
+        "cannot create {path}: {error}. try: --set node.data_dir=DIR, with a directory that this \
+         user can write to"
     )]
     Directory {
         path: String,
@@ -82,14 +83,17 @@ pub enum StartError {
     },
     /// The data directory is somebody else's.
     #[error(
-        "{0} was not written by this node, which needs that name. try: an empty directory as node.data_dir"
+        "{0} was not written by this node, which needs that path. try: an empty directory as \
+         node.data_dir"
     )]
     Foreign(String),
     /// Certificates cannot be used.
     #[error("{0}")]
     Tls(#[from] TlsError),
     /// A port could not be opened.
-    #[error("cannot listen on {address}: {error}. try: another port, or stop who holds it")]
+    #[error(
+        "cannot listen on {address}: {error}. try: another port, or stop the process that uses it"
+    )]
     Listen {
         address: String,
         /// Why.
@@ -115,10 +119,10 @@ pub enum StartError {
     #[error("{0}")]
     Descriptors(#[from] TooFewFiles),
     /// The machine gives no randomness.
-    #[error("no randomness: {0}")]
+    #[error("cannot get random bytes: {0}")]
     Randomness(String),
     /// The machine takes no signal handlers.
-    #[error("no signal handlers: {0}")]
+    #[error("cannot install signal handlers: {0}")]
     Signals(String),
     /// The machine refused a thread.
     #[error("cannot start a thread: {0}")]
@@ -331,7 +335,7 @@ pub async fn tend(shared: &Shared, control: &Control) {
         }
         let failed = shared.disk_failed().or_else(|| control.failed.borrow().clone());
         if let Some(reason) = failed {
-            tracing::error!(reason, "the disk failed: the node stops");
+            tracing::error!(reason, "the disk failed; stopping the node");
             let count = shared.failures.fetch_add(1, Ordering::Relaxed) + 1;
             let stored = control.files.replace(FAILURES, count.to_be_bytes().to_vec());
             // A disk that takes nothing any more fails at the next start as well, where everybody sees it.

@@ -1,10 +1,9 @@
-//! A child of `kvasir dev` ends when `kvasir dev` does, however that ends.
+//! Parent process watch: a child of `kvasir dev` exits when its parent does, for whatever reason.
 //!
-//! The parent holds the write end of the child's standard input. A line that it writes tells the child
-//! what to do to its frames (see [`crate::faults`]). When the parent is gone, also by SIGKILL, the child
-//! reads the end of it and asks itself to stop as by SIGTERM.
-//! A child that is paused at that moment cannot read, so on Linux the death of the parent also sends
-//! it SIGCONT, which does nothing to one that runs.
+//! The parent holds the write end of the child's standard input and sends fault injection commands
+//! over it ([`crate::faults`]). When the parent exits, even by SIGKILL, the child reads end of file
+//! and stops as on SIGTERM. A paused child cannot read, so on Linux the parent's death also sends
+//! it SIGCONT.
 
 use std::io::BufRead;
 
@@ -22,12 +21,12 @@ pub fn attach(wanted: bool, faults: Faults) {
     let watch = std::thread::Builder::new().name("leash".into()).spawn(move || {
         for line in std::io::stdin().lock().lines().map_while(Result::ok) {
             if let Err(error) = faults.obey(&line) {
-                eprintln!("this order is not understood and changes nothing: {error}");
+                eprintln!("ignoring an invalid fault injection command: {error}");
             }
         }
         kill_process(getpid(), Signal::TERM).ok();
     });
     if let Err(error) = watch {
-        eprintln!("standard input is not watched, stop this process by a signal: {error}");
+        eprintln!("cannot watch standard input; use a signal to stop this process: {error}");
     }
 }

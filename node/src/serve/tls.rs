@@ -42,15 +42,11 @@ fn tell(tls: &Tls) {
     let levels = PORTS.iter().zip(about.levels);
     let levels: Vec<_> = levels.map(|(port, level)| format!("{}={level}", port.name())).collect();
     let days = about.expires.saturating_sub(SystemClock.wall_ms() / 1_000) / 86_400;
-    tracing::info!(
-        levels = levels.join(" "),
-        issuer = about.issuer,
-        days,
-        "certificates are in force"
-    );
+    tracing::info!(levels = levels.join(" "), issuer = about.issuer, days, "certificates loaded");
     if about.levels[0] != TlsLevel::Require {
         tracing::warn!(
-            "other machines may connect as nodes without a certificate. try: tls.peers=require once all nodes have one"
+            "peers can connect without a certificate. try: tls.peers=require once all nodes have \
+             one"
         );
     }
 }
@@ -77,7 +73,7 @@ pub async fn follow(tls: Arc<Tls>) {
         if failed != last {
             told = false;
         } else if let Some(error) = failed.as_ref().filter(|_| !told) {
-            tracing::error!(error, "the last certificates stay in force");
+            tracing::error!(error, "cannot reload the certificates; keeping the previous ones");
             told = true;
         }
         last = failed;

@@ -60,7 +60,8 @@ impl Credentials {
         let authorities = certificates(&files.authorities, &ca_path)?;
         let own = Certificate::from_der(&chain[0]).map_err(|why| TlsError::of(&own_path, why))?;
         if own.not_after <= now {
-            let why = "it has expired. try: issue a new one (kvasir cert node), or set the clock of this machine";
+            let why = "the certificate has expired. try: issue a new one (kvasir cert node), or \
+                 correct this machine's clock";
             return Err(TlsError::of(&own_path, why));
         }
         let intermediates = chain[1..].iter().filter_map(|one| Certificate::from_der(one).ok());
@@ -137,8 +138,10 @@ impl Shown<'_> {
         let proof =
             judge.judge(&self.chain[0], &self.chain[1..], UnixTime::since_unix_epoch(since));
         proof.map_err(|error| {
-            let why =
-                format!("no authority in ca.crt vouches for it, so no other node would: {error}");
+            let why = format!(
+                "the certificate cannot be verified by any CA in ca.crt, so other nodes \
+                     would reject it: {error}"
+            );
             TlsError::of(self.path, why)
         })?;
         let accepting = ServerConfig::builder_with_provider(self.provider.clone())
@@ -190,7 +193,7 @@ fn certificates(text: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>,
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     let read = read.map_err(|error| TlsError::of(path, error))?;
     if read.is_empty() {
-        return Err(TlsError::of(path, "it holds no certificate in PEM form"));
+        return Err(TlsError::of(path, "the file contains no certificate in PEM format"));
     }
     Ok(read)
 }

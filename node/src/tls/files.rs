@@ -59,7 +59,8 @@ impl Files {
         let read = |name| text(&there.join(name)).map_err(|why| TlsError::of(&dir.join(name), why));
         let needed = |name| {
             read(name)?.ok_or_else(|| {
-                let why = "there is no such file. try: kvasir cert node, which writes all that the folder needs";
+                let why = "no such file. try: kvasir cert node, which writes all the files that the \
+                     directory needs";
                 TlsError::of(&dir.join(name), why)
             })
         };
@@ -89,6 +90,6 @@ fn text(path: &Path) -> Result<Option<String>, String> {
     let read = file.take(FILE_MAX_BYTES + 1).read_to_end(&mut bytes);
     match read.map_err(|error| error.to_string())? as u64 {
         ..=FILE_MAX_BYTES => pem_text(&bytes).map(Some).map_err(|why| why.to_string()),
-        _ => Err(format!("more than {FILE_MAX_BYTES} bytes are no certificate")),
+        _ => Err(format!("the file exceeds the limit of {FILE_MAX_BYTES} bytes")),
     }
 }

@@ -1,4 +1,4 @@
-//! Counts of encrypted and plain connections.
+//! Metrics of TLS and plaintext connections.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

@@ -1,4 +1,5 @@
-//! Encrypted connections: which ports take them, what a node shows, and what the other end has proven.
+//! TLS: which ports use it, which certificate a node presents, and how the other end is
+//! authenticated.
 //!
 //! A port that takes both kinds tells them apart by the first byte, so a cluster changes over without a moment in which
 //! anybody is refused. Files are read again while the node runs; what cannot be used changes nothing.
@@ -59,8 +60,8 @@ impl State {
         let strict = levels.peers == TlsLevel::Require;
         let credentials = Credentials::new(&files, strict, now)?;
         if strict && credentials.peers.is_none() {
-            let why = "it bears no name kvasir:peer:..., by which nodes of a cluster know each other. try: a certificate \
-                       made by kvasir cert node, or tls.peers=off";
+            let why = "the certificate has no name kvasir:peer:..., which identifies the nodes of a \
+                 cluster. try: a certificate issued by kvasir cert node, or tls.peers=off";
             return Err(TlsError::of(&files.dir.join(files::CERTIFICATE), why));
         }
         Ok(Self { files, levels, credentials })
@@ -70,10 +71,12 @@ impl State {
     fn may_follow(&self, old: &Self) -> Result<(), TlsError> {
         let (new, old) = (&self.credentials, &old.credentials);
         let why = if old.is_vouched_for && !new.is_vouched_for {
-            "no authority in ca.crt vouches for it. try: add its CA to ca.crt first, and its intermediates to tls.crt"
+            "the certificate cannot be verified by any CA in ca.crt. try: add its CA to ca.crt \
+             first, and its intermediates to tls.crt"
         } else if old.peers.is_some() && new.peers.is_none() && self.levels.peers != TlsLevel::Off {
-            "it has no name kvasir:peer:..., so connections between nodes would become plain. try: a certificate made by \
-             kvasir cert node, or set the level of peers to off"
+            "the certificate has no name kvasir:peer:..., so peer connections would fall back to \
+             plaintext. try: a certificate issued by kvasir cert node, or set the TLS level of \
+             peers to off"
         } else {
             return Ok(());
         };
@@ -244,8 +247,8 @@ impl Tls {
     pub async fn dial(&self, address: &str, stream: TcpStream) -> io::Result<Encrypted> {
         let state = self.now.load_full();
         let peers = state.credentials.peers.as_ref();
-        let peers =
-            peers.ok_or_else(|| io::Error::other("this node has no name to show others"))?;
+        let peers = peers
+            .ok_or_else(|| io::Error::other("this node has no peer certificate to present"))?;
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         // It tells sessions apart; who answers is judged by the certificate.
@@ -260,7 +263,7 @@ impl Tls {
     /// Notes that a node could only be talked to in the clear.
     pub fn fell_back(&self, address: &str, error: &io::Error) {
         if !self.fell_back.swap(true, Relaxed) {
-            tracing::info!(address, %error, "a node does not talk encrypted yet: connected in the clear");
+            tracing::info!(address, %error, "the peer does not accept TLS yet; connected in plaintext");
         }
     }
 }

@@ -33,7 +33,7 @@ pub struct SameCluster {
 
 /// The certificate is good and of somebody else.
 #[derive(Debug, thiserror::Error)]
-#[error("the certificate is not of a node of {0}")]
+#[error("the certificate does not belong to a node of {0}")]
 struct Foreign(String);
 
 impl SameCluster {

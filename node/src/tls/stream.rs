@@ -51,12 +51,12 @@ fn refusal(port: Port) -> &'static [u8] {
     match port {
         // Frames of other nodes have no word for it; they log that the connection ended.
         Port::Peers => b"",
-        Port::Redis => b"-ERR this port takes encrypted connections alone. try: --tls\r\n",
+        Port::Redis => b"-ERR this port requires TLS. try: --tls\r\n",
         Port::Http | Port::Admin => {
             b"HTTP/1.1 400 Bad Request\r\nContent-Type: application/problem+json\r\n\
               Connection: close\r\n\r\n\
               {\"type\":\"about:blank\",\"title\":\"tls_required\",\"status\":400,\"code\":\"tls_required\",\
-              \"detail\":\"this port takes encrypted connections alone\",\"hint\":\"use https:// instead\"}\n"
+              \"detail\":\"this port requires TLS\",\"hint\":\"use https:// instead\"}\n"
         }
     }
 }
@@ -112,7 +112,7 @@ impl Accepted {
                         self.state = State::Ended;
                         self.tls.figures.accepted(self.port, End::Failed);
                         let (port, from) = (self.port.name(), &self.remote.address);
-                        tracing::debug!(port, from, %error, "an encrypted connection did not come about");
+                        tracing::debug!(port, from, %error, "TLS handshake failed");
                         return Poll::Ready(Err(error));
                     }
                 },
@@ -176,7 +176,7 @@ impl Accepted {
                 tracing::info!(
                     port,
                     from,
-                    "a connection ends: its certificate is believed no more"
+                    "closing a connection: its certificate is no longer trusted"
                 );
                 State::Ended
             }

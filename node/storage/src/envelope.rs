@@ -1,8 +1,8 @@
-//! Small files and file heads with a frame: what it is, which version, whose bytes, checksum.
+//! The checksummed envelope of small files and file headers: file type, format version and file id.
 //!
 //! Layout (little endian): `magic 8 | version u32 | id u64 | body length u32 | crc32c u32 | body`.
 //! The checksum covers the frame, the body, the file's id and the offset (0), so that a sound frame
-//! of another file is refused (rules R3, R15).
+//! of another file is refused.
 
 use crate::error::{Damage, OpenError};
 use crc_fast::{CrcAlgorithm, Digest};
@@ -53,13 +53,13 @@ pub(crate) fn open<'a>(
     bytes: &'a [u8],
 ) -> Result<&'a [u8], OpenError> {
     let damaged = |detail: &str| Damage { path: path.into(), offset: 0, detail: detail.into() };
-    let head = bytes.get(..FRAME_BYTES).ok_or_else(|| damaged("shorter than its frame"))?;
+    let head = bytes.get(..FRAME_BYTES).ok_or_else(|| damaged("truncated header"))?;
     if head[..8] != kind.magic {
-        return Err(damaged("not a file of this kind").into());
+        return Err(damaged("wrong magic number for this file type").into());
     }
     let length = u32_at(head, 20) as usize;
     let body = bytes.get(FRAME_BYTES..FRAME_BYTES + length);
-    let body = body.ok_or_else(|| damaged("shorter than its frame says"))?;
+    let body = body.ok_or_else(|| damaged("shorter than the length in its header"))?;
     if placed_crc(&[&head[..CRC_AT], body], id, 0) != u32_at(head, CRC_AT) {
         return Err(damaged("checksum does not match").into());
     }

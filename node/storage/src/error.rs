@@ -33,7 +33,7 @@ impl IoFailure {
 
 /// Bytes on disk that are not what was written.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{path}: damaged at byte {offset}: {detail}", path = .path.display())]
+#[error("{path}: corrupted at byte {offset}: {detail}", path = .path.display())]
 pub struct Damage {
     /// The damaged file.
     pub path: PathBuf,
@@ -55,13 +55,14 @@ pub enum OpenError {
     /// A file is damaged before its end, or missing. No retry helps: restore the file, or let
     /// `kvasir recover --quarantine` set it aside and mark what may be missing.
     #[error(
-        "{0}; the store refuses to open rather than lose data: restore the file, or run `kvasir recover \
-         --quarantine DIR` with the data directory, which sets the file aside, keeps what is sound and \
-         marks this replica as needing repair"
+        "{0}; the store refuses to open to avoid losing data: restore the file, or run `kvasir \
+         recover --quarantine DIR` on the data directory to quarantine the file, keep the intact \
+         data and mark this replica as needing repair"
     )]
     Damaged(#[from] Damage),
     /// Written by a newer version. Start that version; this one changed nothing.
-    #[error("{path} has format version {found}, this program knows up to {known}: start a newer version", path = .path.display())]
+    #[error("{path} has format version {found}, but this binary supports up to {known}: start a \
+         newer version", path = .path.display())]
     NewerVersion {
         /// The file that names the version.
         path: PathBuf,
@@ -72,7 +73,8 @@ pub enum OpenError {
     },
     /// The manifest names tables of more levels than this program keeps: a program that keeps more wrote it.
     /// Start that one; this one changed nothing.
-    #[error("{path} names {levels} levels of tables, this program keeps at most {known}: start the version that wrote it", path = .path.display())]
+    #[error("{path} lists {levels} SSTable levels, but this binary supports at most {known}: start \
+         the version that wrote it", path = .path.display())]
     TooManyLevels {
         /// The manifest.
         path: PathBuf,
@@ -82,7 +84,7 @@ pub enum OpenError {
         known: usize,
     },
     /// The options contradict each other. Nothing was touched.
-    #[error("bad storage options: {0}")]
+    #[error("invalid storage options: {0}")]
     Options(String),
 }
 
@@ -96,7 +98,7 @@ pub enum SalvageError {
     #[error("cannot salvage: {0}")]
     Io(#[from] IoFailure),
     /// What was kept could not be written out; the log is still there.
-    #[error("cannot write out what was kept: {0}")]
+    #[error("cannot flush the recovered data: {0}")]
     Write(#[from] WriteError),
 }
 
@@ -113,18 +115,18 @@ pub enum ReadError {
     /// older files hold is not returned. Ask another replica; the range has to be dropped and filled
     /// again from replicas.
     #[error(
-        "what was stored here may be lost with a file that was quarantined; ask another replica and \
+        "the data may have been lost with a quarantined file; read from another replica and \
          rebuild this one"
     )]
     Lost,
     /// Too many lookups wait for the disk. Nothing happened; retry later.
-    #[error("too many lookups wait for the disk; retry later")]
+    #[error("too many lookups are waiting for the disk; retry later")]
     Overloaded,
     /// The store is closed.
     #[error("the store is closed")]
     Closed,
     /// The job that owed the answer was dropped (shutdown or panic). A retry may help.
-    #[error("the lookup was dropped before it was answered")]
+    #[error("the lookup was dropped before it completed")]
     Abandoned,
 }
 
@@ -154,13 +156,13 @@ pub enum WriteError {
     Overloaded,
     /// The disk is full or read-only. From `update`: not applied. From `durable`: applied in memory
     /// and kept for the log; it may become durable when there is space again. Reads go on.
-    #[error("the disk takes no writes: {0}")]
+    #[error("cannot write to the disk: {0}")]
     Full(IoFailure),
     /// Not applied: the old value could not be read.
     #[error("not applied: {0}")]
     Read(#[from] ReadError),
     /// Not applied: key and value are larger than a log record may be.
-    #[error("not applied: {bytes} bytes are more than the {limit} that one record may have")]
+    #[error("not applied: {bytes} bytes exceed the record size limit of {limit}")]
     TooLarge {
         /// Bytes of key and value.
         bytes: usize,
@@ -169,18 +171,18 @@ pub enum WriteError {
     },
     /// A checkpoint could not be made; the store itself is as it was. What was made of it has no
     /// manifest: remove that directory and try again.
-    #[error("no checkpoint: {0}")]
+    #[error("cannot create a checkpoint: {0}")]
     Checkpoint(IoFailure),
     /// The store failed for good: a sync was refused by the system. From `update`: not applied.
     /// From `durable`: whether it is stored is unknown. Only a restart helps.
-    #[error("the store has failed and takes no more writes: {0}")]
+    #[error("the store has failed and no longer accepts writes: {0}")]
     Failed(String),
     /// Not applied: the store is closing or closed.
     #[error("not applied: the store is closed")]
     Closed,
     /// The job that owed the answer was dropped (shutdown or panic). Whether the write is stored is
     /// unknown.
-    #[error("the write was dropped before it was answered; whether it is stored is unknown")]
+    #[error("the write was dropped before it completed; it may or may not be stored")]
     Abandoned,
 }
 

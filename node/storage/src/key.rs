@@ -16,7 +16,7 @@ pub struct TableKey(Bytes);
 
 /// The bytes given are not an encoded key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("not a table key: {length} bytes, shorter than its head says")]
+#[error("invalid table key: {length} bytes, shorter than its header declares")]
 pub struct MalformedKey {
     /// Length of the bytes refused.
     pub length: usize,

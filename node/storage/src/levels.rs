@@ -132,7 +132,7 @@ impl Tables {
         let damaged = |detail: String| Damage { path: path.clone(), offset: 0, detail };
         let file = self.disk.open_read(&path).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => {
-                TableError::from(damaged("missing, though the manifest names it".into()))
+                TableError::from(damaged("listed in the manifest but missing".into()))
             }
             _ => IoFailure::new(&path, "open", &error).into(),
         })?;

@@ -1,4 +1,5 @@
-//! The storage engine of Kvasir: a log-structured store of bytes under ordered keys.
+//! Kvasir's storage engine: a log-structured merge tree (LSM tree) of byte values under ordered
+//! keys.
 //!
 //! Threads, not async: a call answers from memory or returns a [`Ticket`]; whatever needs the disk
 //! is a job handed to [`Maintenance`]. All files go through [`Disk`]. The engine knows neither

@@ -1,5 +1,5 @@
-//! Locks without a poison protocol: what a panicking job leaves behind is judged by `Health`, which
-//! stops the store, not by every later lock.
+//! Locks that ignore poisoning: after a job panics, `Health` stops the store, so later lock calls
+//! need not check.
 
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 

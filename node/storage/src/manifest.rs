@@ -2,8 +2,8 @@
 //!
 //! It names the tables of every level, the observer's sidecar, and the log floor: every change up
 //! to it is in these tables. Whatever it does not name is an orphan of an unfinished run. Invariant:
-//! everything it names was synced, and its name was synced, before the manifest was replaced
-//! (rules R2 and R12).
+//! everything it names was synced, and its name was synced, before the manifest was replaced,
+//! so a crash never leaves a manifest that refers to a missing or incomplete file.
 //!
 //! It also keeps what no table says: the range drops that tables may still have to be rid of, and the
 //! ranges of which changes were lost with a damaged file. These ranges are the store's persistent mark
@@ -88,7 +88,7 @@ pub(crate) fn read_sidecar(disk: &dyn Disk, tables: &Path, id: u64) -> Result<Ve
     let missing = || Damage {
         path: path.clone(),
         offset: 0,
-        detail: "missing, though the manifest names it".into(),
+        detail: "listed in the manifest but missing".into(),
     };
     let bytes = meta::read_whole(disk, &path)?.ok_or_else(missing)?;
     Ok(envelope::open(&path, &SIDECAR, id, &bytes)?.to_vec())
@@ -100,11 +100,8 @@ impl Manifest {
         let path = dir.join(FILE);
         let Some(bytes) = meta::read_whole(disk, &path)? else { return Ok(None) };
         let body = envelope::open(&path, &MANIFEST, 0, &bytes)?;
-        let damaged = || Damage {
-            path: path.clone(),
-            offset: 0,
-            detail: "its body has an unknown shape".into(),
-        };
+        let damaged =
+            || Damage { path: path.clone(), offset: 0, detail: "invalid manifest body".into() };
         let manifest = Self::decode(body).ok_or_else(damaged)?;
         match manifest.levels.len() {
             0..=LEVELS => Ok(Some(manifest)),

@@ -127,12 +127,13 @@ impl StoreOptions {
             (self.level0_tables == 0, "level0_tables must be above 0"),
             (
                 self.level0_stop <= self.level0_tables,
-                "level0_stop must be above level0_tables, else writes wait for a merge that never starts",
+                "level0_stop must be above level0_tables, or writes would wait for a compaction \
+                 that never starts",
             ),
             (self.level_ratio < 2, "level_ratio must be at least 2"),
             (
                 self.scrub_interval_ms > 0 && self.scrub_bytes_per_s == 0,
-                "scrub_bytes_per_s must be above 0, else a scrub never ends",
+                "scrub_bytes_per_s must be above 0, or a scrub would never finish",
             ),
             (self.waiting_reads_max == 0, "waiting_reads_max must be above 0"),
         ];

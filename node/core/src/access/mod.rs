@@ -1,4 +1,4 @@
-//! Who may do what: users, how they prove who they are, and what each of them may.
+//! Access control: users, authentication and permissions.
 //!
 //! Pure: rules, what somebody showed and what they want go in, a verdict comes out. Where the rules are written down and
 //! how a port says no is told elsewhere.

@@ -66,7 +66,7 @@ impl SecretHash {
     /// What it is instead.
     pub fn read(text: &str) -> Result<Self, &'static str> {
         if text.starts_with(BEGINNING) {
-            return Err("this is the token itself, which no file of the node should hold");
+            return Err("this is the token itself; node files must contain only its hash");
         }
         let digits = text.strip_prefix(SHA256).ok_or("it does not begin with `sha256:`")?;
         let mut hash = [0; 32];

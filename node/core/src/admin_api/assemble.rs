@@ -328,7 +328,7 @@ mod tests {
             load: None,
         };
         let status = answering.status();
-        assert_eq!(status.headline(), "NOT FORMED  this node belongs to no cluster yet");
+        assert_eq!(status.headline(), "NOT FORMED  this node is not part of a cluster yet");
         assert_eq!((status.summary(), status.nodes.len()), (None, 1));
     }
 }

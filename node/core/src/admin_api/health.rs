@@ -134,27 +134,27 @@ impl PartitionHealth {
         let fewest = self.by_copies.keys().next().copied().unwrap_or(0);
         let sentence = match verdict {
             Verdict::Safe => {
-                format!("every copy of all data is on a node that is up (r={r}, w={w})")
+                format!("all replicas are up (r={r}, w={w})")
             }
             Verdict::Degraded => format!(
-                "all data readable at r={r} and writable at w={w}; {} have copies on nodes that are \
-                 down or serve nothing (fewest copies up: {fewest})",
+                "all data readable at r={r} and writable at w={w}; {} have replicas on nodes \
+                 that are down or not serving data (fewest replicas up: {fewest})",
                 of(self.under_replicated)
             ),
             Verdict::Unavailable => format!(
-                "{} cannot be read at r={r}, {} cannot be written at w={w} by their owners; every \
-                 partition still has a copy on a node that is up",
+                "{} cannot be read at r={r}, {} cannot be written at w={w} by their owners; \
+                 every partition still has a replica up",
                 of(self.unreadable),
                 of(self.unwritable)
             ),
             Verdict::Missing => {
-                format!("{} have no copy on a node that is up", of(self.no_owner))
+                format!("{} have no replica up", of(self.no_owner))
             }
-            Verdict::Unformed => "this node belongs to no cluster yet".to_owned(),
+            Verdict::Unformed => "this node is not part of a cluster yet".to_owned(),
         };
         let shared = match self.shared_machine {
             0 => String::new(),
-            count => format!("; {} have two copies on one machine", of(count)),
+            count => format!("; {} have two replicas on one machine", of(count)),
         };
         Safety { verdict, sentence: sentence + &shared }
     }
@@ -173,7 +173,7 @@ impl Safety {
             Verdict::Safe => Self {
                 verdict: Verdict::Degraded,
                 sentence: format!(
-                    "{full}: what is written now has fewer copies than it should; what was written before has all"
+                    "{full}: new writes are under-replicated; existing data is fully replicated"
                 ),
             },
             verdict => Self { verdict, sentence: format!("{}; {full}", self.sentence) },
@@ -265,7 +265,7 @@ mod tests {
         let shared = PartitionHealth::of(&shared, |_| true, "dc1");
         assert_eq!((shared.shared_machine, shared.verdict()), (shared.total, Verdict::Safe));
         let sentence = shared.safety(levels).sentence;
-        assert!(sentence.ends_with("partitions have two copies on one machine"), "{sentence}");
+        assert!(sentence.ends_with("partitions have two replicas on one machine"), "{sentence}");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The admin API in types: what a node, the command line and the operator say to each other.
+//! Request and response types of the admin API, shared by the node, the CLI and the operator.
 //!
 //! The node answers these on its admin port; `docs/reference/admin.md` is the same in prose, and a test
 //! holds the two together. JSON fields are camelCase. Requests refuse unknown fields, so that a

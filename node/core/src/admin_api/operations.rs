@@ -62,7 +62,9 @@ impl OperationRequest {
         let plain =
             |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"._-".contains(&byte);
         if !(1..=64).contains(&self.id.len()) || !self.id.bytes().all(plain) {
-            return refuse("`id` has 1 to 64 of a-z, 0-9, `.`, `_` and `-`".to_owned());
+            return refuse(
+                "`id` must be 1 to 64 characters from a-z, 0-9, `.`, `_` and `-`".to_owned(),
+            );
         }
         let kind = self.kind;
         let about_all = matches!(kind, OperationKind::Rebalance | OperationKind::Double);
@@ -84,7 +86,7 @@ impl OperationRequest {
             ),
         ] {
             if given && !wanted {
-                return refuse(format!("`{field}` does not go with this kind"));
+                return refuse(format!("`{field}` is not valid for this kind of operation"));
             }
             if !given && wanted && required {
                 return refuse(format!("`{field}` is missing"));
@@ -110,10 +112,10 @@ impl OperationRequest {
         if there == (&machine, &present.rack, &present.zone, &present.datacenter) {
             return Ok(Member { machine, ..present.clone() });
         }
-        let detail = "a relocate changes the machine of a member and nothing else, and the node \
-                      says that it is elsewhere";
+        let detail =
+            "the node reports a different location; a relocate can change only a member's machine";
         let problem = Problem::new(code::PLACE_DIFFERS, detail)
-            .hint("if the node just came up there, try again in some seconds; see GET /v1/status")
+            .hint("if the node has just started there, retry in a few seconds; see GET /v1/status")
             .fact(
                 "says",
                 json!({
@@ -251,18 +253,19 @@ impl From<OperationRefused> for Problem {
             OperationRefused::Unsupported { .. } => {
                 Problem::new(code::UNSUPPORTED_OPERATION, detail).hint(BUILT)
             }
-            OperationRefused::IdReused(_) => Problem::new(code::OPERATION_CONFLICT, detail)
-                .hint("post it under an id that was not used before"),
+            OperationRefused::IdReused(_) => {
+                Problem::new(code::OPERATION_CONFLICT, detail).hint("use a new operation id")
+            }
             OperationRefused::Busy(_) => Problem::new(code::OPERATION_CONFLICT, detail)
-                .hint("wait until it has ended, or take it back"),
+                .hint("wait for the running operation to finish, or cancel it"),
             OperationRefused::NothingToRebuild(_) => Problem::new(code::NOTHING_TO_REBUILD, detail)
-                .hint("its own `GET /v1/status` says what it lost, if anything"),
+                .hint("check `GET /v1/status` on that node for lost data"),
             OperationRefused::NoSurvivor(_) => {
                 Problem::new(code::BAD_REQUEST, detail).fact("rule", "no_survivor")
             }
             OperationRefused::TooFewCopies(_) => Problem::new(code::BAD_REQUEST, detail)
                 .fact("rule", "too_few_copies")
-                .hint("start one of the nodes that are lost, if its disk is not"),
+                .hint("start one of the lost nodes, if its disk is intact"),
             OperationRefused::NotRunning(_) => Problem::new(code::NOT_CANCELLABLE, detail),
             OperationRefused::NoPlan(refused) => {
                 Problem::new(code::BAD_REQUEST, detail).fact("rule", refused.code())
@@ -335,7 +338,7 @@ impl OperationPlan {
         let reasons: Vec<String> = told
             .map(|group| {
                 let (count, machine) = (group.partitions.len(), &group.machine);
-                format!("{count} partitions have two copies on machine {machine}")
+                format!("{count} partitions have two replicas on machine {machine}")
             })
             .collect();
         let level = if reasons.is_empty() { RiskLevel::None } else { RiskLevel::Reduced };

@@ -91,7 +91,7 @@ impl OperationPlan {
         known: Known,
     ) -> Result<Self, Problem> {
         let Some(goal) = request.goal(known.member) else {
-            let detail = format!("{:?} is not planned", request.kind);
+            let detail = format!("a dry run of {:?} is not supported", request.kind);
             return Err(Problem::new(code::UNSUPPORTED_OPERATION, detail));
         };
         let ahead = Cluster::ahead(document);
@@ -167,7 +167,8 @@ impl OperationPlan {
             .collect();
         let owned = document.table.iter().filter(|entry| entry.names(node)).count() as u32;
         let total_bytes = moves.iter().map(|one| one.bytes).sum();
-        let one_less = format!("{} partitions have one copy less until they are over", moves.len());
+        let one_less =
+            format!("{} partitions have one replica fewer until they are rebuilt", moves.len());
         Ok(Self {
             base_epoch: document.epoch,
             total_bytes,
@@ -227,8 +228,11 @@ fn stakes(bits: u8, cluster: &Cluster, plan: &Plan, down: &BTreeSet<NodeId>) -> 
     if let (Some(weakest), false) = (alone, plan.moves.is_empty()) {
         let names = weakest.names.join(", ");
         reasons.push(match weakest.failures {
-            0 => format!("partition {bits}/{} has no quorum as it is", weakest.partition),
-            _ => format!("partition {bits}/{} loses its quorum with {names}", weakest.partition),
+            0 => format!("partition {bits}/{} already has no quorum", weakest.partition),
+            _ => format!(
+                "partition {bits}/{} loses its quorum on failure of {names}",
+                weakest.partition
+            ),
         });
     }
     let level = match () {

@@ -44,14 +44,14 @@ impl RepairRequest {
         if self.action != RepairAction::Start
             && (self.partitions.is_some() || self.bucket.is_some())
         {
-            return refuse("`partitions` and `bucket` go with `start` only".to_owned());
+            return refuse("`partitions` and `bucket` are valid only with `start`".to_owned());
         }
         if self.bucket.as_ref().is_some_and(|b| !(1..=BUCKET_MAX_BYTES).contains(&b.len())) {
-            return refuse("`bucket` has 1 to 255 bytes".to_owned());
+            return refuse("`bucket` must be 1 to 255 bytes".to_owned());
         }
         let Some(partitions) = &self.partitions else { return Ok(()) };
         if partitions.is_empty() || partitions.len() > 1 << bits {
-            return refuse(format!("`partitions` names 1 to {} of them", 1_u32 << bits));
+            return refuse(format!("`partitions` must list 1 to {} partitions", 1_u32 << bits));
         }
         match partitions.iter().find(|name| name.bits != bits || name.index >= 1 << bits) {
             Some(PartitionName { bits: given, index }) => refuse(format!(

@@ -52,8 +52,7 @@ const fn route(method: &'static str, path: &'static str, access: Access, built: 
     Route { method, path, access, built }
 }
 
-/// Every route of the admin port. `POST /v1/operations` is built for `join` and `leave` with
-/// `"rebalance": false`; other kinds answer 501.
+/// Every route of the admin port.
 pub const ROUTES: [Route; 14] = [
     route("GET", LIVEZ, Access::Open, true),
     route("GET", READYZ, Access::Open, true),

@@ -63,7 +63,9 @@ pub enum AdoptError {
         offered: u64,
     },
     /// Two documents under one epoch: must never happen.
-    #[error("two documents under epoch {epoch}: {mine} here, {theirs} offered")]
+    #[error(
+        "conflicting cluster documents for epoch {epoch}: {mine} on this node, {theirs} received"
+    )]
     Fork {
         /// Under which epoch.
         epoch: u64,
@@ -73,7 +75,7 @@ pub enum AdoptError {
         theirs: DocumentHash,
     },
     /// Another cluster's.
-    #[error("the document is of cluster {0}")]
+    #[error("the document belongs to cluster {0}")]
     Foreign(ClusterId),
     /// A node without a cluster takes only a document that lists it.
     #[error("the document does not list this node")]
@@ -300,7 +302,10 @@ impl Acceptor {
             return refused("invalid_document", invalid.to_string());
         }
         if document.epoch != 1 {
-            return refused("wrong_epoch", "a cluster is formed with epoch 1".to_owned());
+            return refused(
+                "wrong_epoch",
+                "the first cluster document must have epoch 1".to_owned(),
+            );
         }
         if !self.lists_me(&document) {
             return refused("not_listed", format!("node {} is not listed", self.state.node));

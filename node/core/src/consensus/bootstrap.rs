@@ -1,11 +1,10 @@
-//! Forming a cluster: the first document, accepted by all nodes that it names.
+//! Cluster bootstrap: the first cluster document must be accepted by every node that it lists.
 //!
-//! There are no members before epoch 1 to form a majority of, so everybody named must accept, each
-//! blank; two clusters that share a node are then impossible, whatever else goes wrong. A node that
-//! accepted one first document answers every other with it. If whoever formed the cluster dies,
-//! any node that accepted can finish with the same document. Two first documents that were each
-//! accepted somewhere block each other for ever: then a person wipes the nodes of one of them,
-//! which hold no data yet.
+//! There is no majority before epoch 1, so every listed node must be empty and accept. Two clusters
+//! can then never share a node. A node that has accepted a first document returns it in response to
+//! any other, and can finish the bootstrap if the proposer dies. Two partly accepted first
+//! documents block each other until an administrator wipes the nodes of one, which hold no data
+//! yet.
 
 use std::collections::BTreeSet;
 

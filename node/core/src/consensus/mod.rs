@@ -1,4 +1,4 @@
-//! How members agree on the next cluster document.
+//! Consensus: members agree on each cluster document with Paxos.
 //!
 //! For each epoch the members of the epoch before are the acceptors of one single-decree Paxos
 //! (Lamport, "Paxos Made Simple", 2001): a proposer gathers promises of a majority for its term,
@@ -15,7 +15,7 @@
 //!
 //! Everything here is a state machine fed with messages. The shell sends what it is told to send
 //! and, where a step says so, fsyncs [`Acceptor::state`] before anything leaves. The node's own
-//! acceptor is asked by the same messages as everybody else's. `tests/model_ballots.rs` searches
+//! acceptor is asked by the same messages as everybody else's. `tests/model_ballots/` searches
 //! these very machines for forks.
 //!
 //! # Why it is so

@@ -79,17 +79,17 @@ pub enum Outcome {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StartError {
     /// No cluster yet.
-    #[error("this node belongs to no cluster yet")]
+    #[error("this node is not part of a cluster yet")]
     NoCluster,
     /// The candidate is no child of the newest document, which is here.
-    #[error("the document was made from an older one; epoch {} is in force", .0.epoch)]
+    #[error("the document is based on a stale parent; the current epoch is {}", .0.epoch)]
     Stale(Sealed),
     /// Refused for ever.
     #[error(transparent)]
     Illegal(#[from] IllegalChange),
     /// This node cannot vote (yet), so it must not propose: its terms could repeat. Ask a member
     /// that can.
-    #[error("this node may not propose now: {0:?}")]
+    #[error("this node cannot propose changes yet ({0:?}); use another member")]
     NotReady(Readiness),
 }
 

@@ -58,13 +58,13 @@ struct MarksFile {
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
     /// Written by a version of the program that this one does not know.
-    #[error("the stored ballot state has version {0}, this program knows {VERSION}")]
+    #[error("the stored consensus state has version {0}; this binary supports {VERSION}")]
     UnknownVersion(u64),
     /// Written by another node: volumes were mixed up.
-    #[error("the stored marks belong to node {0}")]
+    #[error("the stored rollback marks belong to node {0}")]
     OtherNode(NodeId),
     /// Not what was written.
-    #[error("the stored ballot state is damaged: {0}")]
+    #[error("the stored consensus state is corrupted: {0}")]
     Damaged(#[from] serde_json::Error),
 }
 

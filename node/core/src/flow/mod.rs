@@ -1,5 +1,5 @@
-//! Taking on only as much work as can be done in time: how far a worker is behind, and how much of each
-//! kind it has in work.
+//! Admission control and load shedding, based on a worker's lag and its in-flight work of each
+//! kind.
 //!
 //! What is refused early costs little and says so; what is queued for too long costs as much as what
 //! succeeds, and nobody waits for it any more. So every kind of work has a share of its own

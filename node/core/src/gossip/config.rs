@@ -59,27 +59,35 @@ impl GossipConfig {
     /// Whether the settings can work together.
     pub fn check(&self) -> Result<(), ConfigError> {
         let rules = [
-            ("interval_ms", "50 to 10000", (50..=10_000).contains(&self.interval_ms)),
-            ("fanout", "1 to 16", (1..=16).contains(&self.fanout)),
-            ("phi_suspect", "a number from 0.5 to 100", (0.5..=100.0).contains(&self.phi_suspect)),
+            ("interval_ms", "must be 50 to 10000", (50..=10_000).contains(&self.interval_ms)),
+            ("fanout", "must be 1 to 16", (1..=16).contains(&self.fanout)),
+            (
+                "phi_suspect",
+                "must be a number from 0.5 to 100",
+                (0.5..=100.0).contains(&self.phi_suspect),
+            ),
             (
                 "phi_down",
-                "a number from phi_suspect to 100",
+                "must be a number from phi_suspect to 100",
                 (self.phi_suspect..=100.0).contains(&self.phi_down),
             ),
-            ("pause_ms", "at most 600000", self.pause_ms <= 600_000),
-            ("deviation_floor_ms", "10 to 60000", (10..=60_000).contains(&self.deviation_floor_ms)),
-            ("probe_helpers", "at most 16", self.probe_helpers <= 16),
-            ("rows_max", "64 to 32768", (64..=32_768).contains(&self.rows_max)),
+            ("pause_ms", "must be at most 600000", self.pause_ms <= 600_000),
+            (
+                "deviation_floor_ms",
+                "must be 10 to 60000",
+                (10..=60_000).contains(&self.deviation_floor_ms),
+            ),
+            ("probe_helpers", "must be at most 16", self.probe_helpers <= 16),
+            ("rows_max", "must be 64 to 32768", (64..=32_768).contains(&self.rows_max)),
             (
                 "forget_after_ms",
-                "at least 60 intervals",
+                "must be at least 60 intervals",
                 self.forget_after_ms >= 60 * self.interval_ms,
             ),
-            ("members_max", "8 to 32768", (8..=32_768).contains(&self.members_max)),
+            ("members_max", "must be 8 to 32768", (8..=32_768).contains(&self.members_max)),
             (
                 "message_max_bytes",
-                "at least 8192 and 12 for each of members_max, at most 1048576",
+                "must be at least 8192, at least 12 times members_max, and at most 1048576",
                 (8_192 + 12 * self.members_max..=1_048_576).contains(&self.message_max_bytes),
             ),
         ];
@@ -98,7 +106,7 @@ mod tests {
     fn defaults_work_and_nonsense_is_named() {
         GossipConfig::default().check().unwrap();
         let bad = GossipConfig { fanout: 0, ..GossipConfig::default() };
-        assert_eq!(bad.check().unwrap_err().to_string(), "gossip.fanout: 1 to 16");
+        assert_eq!(bad.check().unwrap_err().to_string(), "gossip.fanout: must be 1 to 16");
         let bad = GossipConfig { phi_down: f64::NAN, ..GossipConfig::default() };
         assert!(bad.check().is_err());
         let bad = GossipConfig { phi_down: 1.0, ..GossipConfig::default() };

@@ -1,9 +1,9 @@
-//! How much a node doubts itself: the more it does, the longer it waits before it judges others.
+//! Local health awareness: the less healthy a node appears to itself, the longer it waits before
+//! suspecting others.
 //!
-//! A node that is starved of processor time, or that nobody hears, sees the silence of everybody
-//! else; the fault is its own. Three signs of that raise the doubt by one: its own tick came late,
-//! somebody believed it to be down, or it asked members that are alive about a silent one and none
-//! of them answered. A calm time lowers it again.
+//! To a node that is starved of CPU or cut off, all others seem silent. Three signs of this raise
+//! its score (the doubt) by one: its own tick is late, a peer considered it down, or no live member
+//! responded to an indirect probe. A period without these signs lowers it.
 //!
 //! Invariant: between 0 and [`DOUBT_MAX`]. It only ever lengthens the accepted pause.
 //!

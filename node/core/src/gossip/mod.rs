@@ -1,5 +1,5 @@
-//! Who is there, and who is believed to be up: heartbeat counters spread by gossip, judged by phi
-//! accrual.
+//! Gossip membership and failure detection: heartbeat counters, evaluated by a phi accrual
+//! detector.
 //!
 //! Every node keeps a list of members with a heartbeat counter each. Every interval it raises its
 //! own counter and sends the list to a few random members, who answer with the rows of which they

@@ -1,4 +1,4 @@
-//! What a node remembers of the probes that it sent and relays.
+//! Outstanding failure detector probes that this node sent or is relaying.
 
 use std::collections::BTreeSet;
 

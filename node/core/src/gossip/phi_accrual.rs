@@ -1,4 +1,5 @@
-//! Phi accrual: how surprising a silence is, given how regular the heartbeats were.
+//! Phi accrual failure detector: rates a member's silence against the regularity of its past
+//! heartbeats.
 //!
 //! The intervals between advances of a member's counter, as this node saw them, are kept in a
 //! bounded window and taken as normally distributed. Phi is -log10 of the chance that a heartbeat

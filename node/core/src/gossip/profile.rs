@@ -81,7 +81,7 @@ pub enum ProfileError {
     #[error("a member needs a node id")]
     NilId,
     /// A text is over its bound.
-    #[error("`{field}` of a member has {bytes} bytes, at most {bound} are taken")]
+    #[error("`{field}` of a member is {bytes} bytes long; the limit is {bound}")]
     TooLong {
         field: &'static str,
         /// How long it is.

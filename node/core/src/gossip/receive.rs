@@ -1,4 +1,4 @@
-//! Receiving: of two heartbeats of one member the larger is taken.
+//! Receiving gossip: the higher of a member's two heartbeats wins.
 
 use crate::gossip::member::{Member, RETIRED_TAGS_MAX};
 use crate::gossip::message::{Body, Entry, Message, Part, Pulse, Send, Standing, Target};

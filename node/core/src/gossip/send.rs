@@ -1,4 +1,4 @@
-//! Sending: the own counter rises, and the list goes to a few members.
+//! Sending gossip: increments this node's heartbeat and sends the member list to a few peers.
 
 use bytes::Bytes;
 use rand::{Rng, RngExt};

@@ -48,7 +48,7 @@ pub enum GossipError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// What the node says of itself would be refused by every other.
-    #[error("this node cannot be described to others: {0}")]
+    #[error("this node's gossip profile is invalid: {0}")]
     Profile(#[from] ProfileError),
 }
 

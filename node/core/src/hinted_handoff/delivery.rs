@@ -1,9 +1,9 @@
-//! How far the hand-back of one stand-in copy has come, and when the copy may go.
+//! Hinted handoff progress of one fallback replica, and when it may be deleted.
 //!
-//! The copy may go when every node that the partition's entry names stored exactly what the copy holds,
-//! all under one version of that entry. A newer version, or a copy that grew meanwhile, begins anew:
-//! acknowledgements under two versions never add up, since a node may have lost its volume between two
-//! tenures (refuted by the models when they did).
+//! It may be deleted once every node in the partition entry has stored exactly its contents, all
+//! under one version of the entry. A newer version or a new write restarts delivery.
+//! Acknowledgements under two versions never add up, because a node may have lost its volume
+//! between two tenures; the models find a counterexample otherwise.
 
 use std::collections::BTreeSet;
 

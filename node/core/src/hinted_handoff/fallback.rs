@@ -1,8 +1,8 @@
-//! Who stands in for owners of a partition: the next healthy nodes met walking the ring, each on a
-//! machine that holds no owner and no other stand-in, in the data center of the owner.
+//! Fallback node selection for a sloppy quorum: the next healthy nodes on the ring in the owner's
+//! data center, each on a machine with no owner and no other fallback node.
 //!
-//! Readers and writers that believe the same nodes to be healthy find the same stand-ins in the same
-//! order, which is what makes a stand-in copy readable by key.
+//! Readers and writers that agree on which nodes are healthy find the same fallback nodes in the
+//! same order, so a fallback replica can be read by key.
 
 use std::collections::{BTreeMap, VecDeque};
 

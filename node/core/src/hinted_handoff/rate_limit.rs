@@ -1,5 +1,5 @@
-//! How fast a receiver wants to be handed things back: a budget of bytes per second that fills with
-//! time, shared by all who hand back to it. Each answer says how long the sender is to pause.
+//! The receiver's rate limit for hinted handoff: a token bucket of bytes, shared by all senders.
+//! Each response tells the sender how long to pause.
 
 /// Longest pause that is asked for; a sender that comes back too early is told the next one.
 const PAUSE_MAX_MS: u64 = 2_000;

@@ -32,16 +32,16 @@ pub const CURSOR_MAX_BYTES: usize = (HEADER_BYTES + NAME_MAX_BYTES + 1 + MAC_BYT
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CursorError {
     /// Not a cursor at all, or cut off.
-    #[error("the cursor is not one that a Kvasir cluster issued: send it back exactly as received")]
+    #[error("the cursor was not issued by a Kvasir cluster: send it back exactly as received")]
     Malformed,
     /// Issued by a later version of Kvasir. Another node of the cluster may be able to read it.
-    #[error("the cursor has version {0}, which this node does not know")]
+    #[error("the cursor has version {0}, which this node does not support")]
     UnknownVersion(u8),
     /// Issued by another cluster.
     #[error("the cursor was issued by another cluster")]
     Foreign,
     /// Issued for another bucket or prefix.
-    #[error("the cursor was issued for a list of another bucket or prefix")]
+    #[error("the cursor was issued for another bucket or prefix")]
     OtherList,
     /// Altered since it was issued.
     #[error("the cursor was altered: send it back exactly as received")]

@@ -35,7 +35,7 @@ pub enum PageFault {
     #[error("its keys are out of order or out of range")]
     Order,
     /// It ends where it began, or before its last key: the list would never end, or miss keys.
-    #[error("it ends before its last key, or where it began")]
+    #[error("its end position is before its last key or does not advance")]
     Stuck,
 }
 

@@ -1,4 +1,4 @@
-//! Lists: which keys a bucket has, page by page, from replicas that each know a part of it.
+//! Key listing: paginates a bucket's keys by merging partial results from replicas.
 //!
 //! Keys have no order but that of their hashes, so a list runs along the ring: a [`Place`] is a point in
 //! that order. A replica answers with a [`Page`]: what it holds from a place on, and how far it looked.

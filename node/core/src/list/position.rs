@@ -1,6 +1,6 @@
-//! A point in the order of the keys of a list: by hash, then by key.
+//! A position in listing order: by hash, then by key.
 //!
-//! A hash fixes the partition whatever the ring is cut into, so a place means the same after a doubling.
+//! It does not depend on the number of partitions, so it remains valid after they are doubled.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

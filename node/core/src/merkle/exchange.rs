@@ -364,12 +364,14 @@ impl Exchange {
             }
             (Waiting::Storing(places), Answer::Stored { changed, .. }) => {
                 for at in changed {
-                    let place = places.get(at as usize).ok_or(Malformed("a set not sent"))?;
+                    let place = places
+                        .get(at as usize)
+                        .ok_or(Malformed("acknowledgement of a record that was not sent"))?;
                     self.tally.mended += u64::from(self.changed_here.insert(place.clone()));
                 }
                 Ok(())
             }
-            _ => Err(Malformed("an answer to another question")),
+            _ => Err(Malformed("the response does not match the request")),
         }
     }
 
@@ -408,11 +410,12 @@ impl Exchange {
         cut: Option<(u32, Bytes)>,
     ) -> Result<Option<(u32, Bytes)>, Malformed> {
         let Some((piece, place)) = cut else { return Ok(None) };
-        let span = spans.get(piece as usize).ok_or(Malformed("a piece not asked for"))?;
+        let span =
+            spans.get(piece as usize).ok_or(Malformed("a key range that was not requested"))?;
         let inside = span.node.holds(&place) && (span.to.is_empty() || place < span.to);
         let ahead = inside && place > span.from;
         if !ahead && piece == 0 {
-            return Err(Malformed("an answer that goes no further"));
+            return Err(Malformed("the response makes no progress"));
         }
         let from = if ahead { place.clone() } else { span.from.clone() };
         self.push_span(Span { from, ..span.clone() });

@@ -140,21 +140,27 @@ impl Ask {
     pub fn check(&self) -> Result<(), Malformed> {
         match self {
             Self::Sums { bits, depth, step, parents, sums } => {
-                refuse_unless((BITS_MIN..=BITS_MAX).contains(bits), "bits of a tree")?;
+                refuse_unless((BITS_MIN..=BITS_MAX).contains(bits), "invalid Merkle tree depth")?;
                 let deep = *step <= STEP_MAX && depth.saturating_add(*step) <= *bits;
-                refuse_unless(deep, "sums below the leaves, or too many for a node")?;
+                refuse_unless(
+                    deep,
+                    "hashes requested below the leaves, or too many for one tree node",
+                )?;
                 let whole = sums.len() == parents.len() << step;
-                refuse_unless(whole && sums.len() <= SUMS_MAX, "number of sums")?;
+                refuse_unless(whole && sums.len() <= SUMS_MAX, "invalid number of hashes")?;
                 let valid = |index: &u32| Node { depth: *depth, index: *index }.is_valid();
-                refuse_unless(parents.iter().all(valid), "a node that cannot be")
+                refuse_unless(parents.iter().all(valid), "invalid Merkle tree node")
             }
             Self::Keys { bucket, pieces } => {
                 let bucket = bucket.as_ref().is_none_or(|b| (1..=255).contains(&b.len()));
-                refuse_unless(bucket, "a bucket name has 1 to 255 bytes")?;
-                refuse_unless(pieces.len() <= PIECES_MAX, "number of pieces")?;
+                refuse_unless(bucket, "a bucket name must be 1 to 255 bytes")?;
+                refuse_unless(pieces.len() <= PIECES_MAX, "invalid number of key ranges")?;
                 let digests: usize = pieces.iter().map(|piece| piece.digests.len()).sum();
-                refuse_unless(digests <= DIGESTS_MAX, "number of digests")?;
-                refuse_unless(pieces.iter().all(Piece::is_sound), "a piece outside its node")
+                refuse_unless(digests <= DIGESTS_MAX, "invalid number of digests")?;
+                refuse_unless(
+                    pieces.iter().all(Piece::is_sound),
+                    "a key range is outside its tree node",
+                )
             }
             Self::Store { .. } => Ok(()),
         }
@@ -187,7 +193,7 @@ pub(super) fn pack(verdicts: impl Iterator<Item = Verdict>) -> Bytes {
 /// # Errors
 /// There are not exactly `count` of them.
 pub(super) fn unpack(bytes: &[u8], count: usize) -> Result<Vec<Verdict>, Malformed> {
-    refuse_unless(bytes.len() == count.div_ceil(4), "number of verdicts")?;
+    refuse_unless(bytes.len() == count.div_ceil(4), "invalid number of comparison results")?;
     let verdict = |at: usize| Verdict::ALL[usize::from(bytes[at / 4] >> (2 * (at % 4)) & 3)];
     Ok((0..count).map(verdict).collect())
 }

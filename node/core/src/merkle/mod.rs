@@ -1,4 +1,5 @@
-//! Anti-entropy: finds what differs between two replicas of a partition with few bytes, and mends it.
+//! Anti-entropy with Merkle trees: finds and repairs the differences between two replicas of a
+//! partition with little traffic.
 //!
 //! A node keeps one [`Tree`] over all that it stores: 2^bits leaves, each the XOR of a keyed digest of
 //! every key under it and of the whole set stored there. Because leaves stand at a fixed depth of the
@@ -18,19 +19,19 @@
 //!   (bucket, key, canonical set). The depth is one of hash bits, so a partition of any k is a subtree, doubling k
 //!   changes nothing, a range drop zeroes leaves, and trees of different depth compare at the smaller one. Chunks of
 //!   256 leaves exist only where a key is: a node takes the share of the ring that it owns.
-//! - **Kept by the engine's observer** (`replica/trees.rs`): a change is one XOR and a mark. Each flush stores the
+//! - **Kept by the engine's observer** (`replica/merkle_tree.rs`): a change is one XOR and a mark. Each flush stores the
 //!   tree with the table; a start replays the log into it. So a crash costs no rebuild. Only what was salvaged,
 //!   stored while the tree was off, or cut by a drop in the middle of a leaf is *in doubt*: a node says so when
 //!   asked and is left alone there.
-//! - **Rebuild and scrub are one thing** (`upkeep/tree_scrub.rs`): a snapshot and a chunk of the tree are taken at
+//! - **Rebuild and scrub are one thing** (`background/merkle_scrub.rs`): a snapshot and a chunk of the tree are taken at
 //!   one instant; the data of the snapshot is read; the XOR of both is what the chunk is wrong by, however much was
 //!   written meanwhile. What is in doubt is done at once, the rest once per `scrub_interval`. Ranges that the engine
 //!   lost stay in doubt until they are dropped.
-//! - **The exchange** (`exchange.rs`, driven by `upkeep/anti_entropy.rs`, answered by `answers/repair.rs`): sums of all
+//! - **The exchange** (`exchange.rs`, driven by `background/anti_entropy.rs`, answered by `peer_service/anti_entropy.rs`): sums of all
 //!   shared partitions in one question; two bits deeper where they differ, down to leaves or to where one side has
 //!   nothing; there digests of keys; then the sets, the other side's first, the own ones only where the merge is not
 //!   what the other has. Pages of 256 KiB; keys and sets only under the partition's entry, as any data request.
-//! - **Reads** compare single leaves too, to spare the second owner a lookup (`replica/tree_leaves.rs`).
+//! - **Reads** compare single leaves too, to spare the second owner a lookup (`replica/merkle_leaves.rs`).
 //! - **Who is next** (`schedule.rs`): a node back after longer than hints last, or while hints were dropped; then
 //!   what `kvasir repair start` or a `repair` operation asks for; then everyone in turn.
 //! - **Pace**: after each step a rest of four times what it took while clients are served; a receiver of sets asks

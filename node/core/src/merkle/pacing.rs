@@ -1,4 +1,4 @@
-//! How long anti-entropy rests between two steps, so that requests of clients come first.
+//! Anti-entropy pacing: the pause between two steps, which gives client requests priority.
 
 /// Rest for each millisecond of work while clients are served: a fifth of the time is left for this work.
 const BUSY_FACTOR: u64 = 4;

@@ -1,4 +1,4 @@
-//! Where keys and subtrees are: a place is a key as replicas sort it, a node is a prefix of the hash.
+//! Positions in the Merkle tree: a place is a key in replica sort order, a node is a hash prefix.
 
 use crate::ring::Partition;
 use bytes::Bytes;

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 pub fn sums(tree: &Tree, ask: &Ask, serves: impl Fn(Node) -> bool) -> Result<Answer, Malformed> {
     ask.check()?;
     let Ask::Sums { bits: _, depth, step, parents, sums } = ask else {
-        return Err(Malformed("not a question about sums"));
+        return Err(Malformed("not a request for Merkle tree hashes"));
     };
     let mut sums = sums.iter().map(|sum| u64::from_le_bytes(*sum));
     let mut verdicts = Vec::with_capacity(parents.len() << step);

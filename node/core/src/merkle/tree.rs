@@ -68,7 +68,7 @@ pub struct Cut {
 
 /// A range was dropped since the cut: nothing was settled, take another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a range was dropped meanwhile")]
+#[error("a key range was dropped concurrently")]
 pub struct Stale;
 
 impl std::fmt::Debug for Tree {

@@ -1,12 +1,10 @@
-//! How fast replicas answer: whom a read asks first, and when it asks one more than it needs.
+//! Hedged reads and latency-aware replica selection.
 //!
-//! A read that waits for a replica which is slower than usual asks the next one as well (a hedged
-//! request: Dean and Barroso, "The Tail at Scale", CACM 2013). "Usual" is the 95th percentile of what
-//! was seen lately; a [`Budget`] bounds how much load that adds, so that replicas which are slow because
-//! they are overloaded are not asked still more. Replicas whose usual answer takes longer by a power of
-//! two come later in the order; what is not known counts as fast. So does what was learned too long ago,
-//! for one request a second: a replica which recovered is found out by that one, and one which did not costs
-//! no other.
+//! When a replica takes longer than the recent 95th percentile, the read also queries the next one
+//! (Dean and Barroso, "The Tail at Scale", CACM 2013). A [`Budget`] limits the extra load, so
+//! hedging does not worsen an overload. Replicas are ordered by typical latency, in powers of two.
+//! An unmeasured replica counts as fast. So does one with outdated measurements, for one request
+//! per second, which detects a recovery without slowing other requests.
 //!
 //! Pure: times and latencies are given. Bounded: a fixed number of counters for each member.
 

@@ -35,18 +35,18 @@ pub enum Level {
 pub enum LevelError {
     /// The text names no level.
     #[error(
-        "`{text}` is not a consistency level: expected one, quorum, all, local_one, local_quorum, \
-         each_quorum or a count from 1"
+        "`{text}` is not a consistency level: expected one, quorum, all, local_one, \
+         local_quorum, each_quorum or a count of at least 1"
     )]
     Unparsable {
         /// The text, cut to 64 characters.
         text: String,
     },
     /// A count of nothing would be confirmed before anything was done.
-    #[error("a consistency level of 0 would confirm nothing: ask for at least 1")]
+    #[error("the consistency level must be at least 1")]
     Zero,
     /// More acknowledgements than there are replicas.
-    #[error("{asked} acknowledgements were asked for, but the key has only {replicas} replicas")]
+    #[error("{asked} acknowledgements were requested, but the key has only {replicas} replicas")]
     MoreThanReplicas {
         /// What the level wants.
         asked: u32,
@@ -57,7 +57,7 @@ pub enum LevelError {
     #[error("the key has no replicas")]
     NoReplicas,
     /// A local level in a data center that holds no replica of the key.
-    #[error("`{level}` needs a replica in data center `{datacenter}`, which holds none of the key")]
+    #[error("`{level}` needs a replica in data center `{datacenter}`, but the key has none there")]
     NoLocalReplica {
         /// The level asked for.
         level: Level,
@@ -65,10 +65,10 @@ pub enum LevelError {
         datacenter: String,
     },
     /// The same node was named as two replicas: it would count twice.
-    #[error("node {0} is named as two replicas of one key")]
+    #[error("node {0} is listed twice as a replica of the key")]
     ReplicaTwice(NodeId),
     /// An answer came from a node that the tally does not count. It was ignored.
-    #[error("node {0} is no replica that this request counts")]
+    #[error("node {0} is not a replica for this request")]
     NotCounted(NodeId),
 }
 

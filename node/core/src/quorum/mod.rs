@@ -1,4 +1,4 @@
-//! Quorums: when enough replicas answered, when they no longer can, and what to repair afterwards.
+//! Quorums: consistency levels, counting of acknowledgements, hedged reads and read repair.
 //!
 //! A [`Level`] says how many acknowledgements a request wants, a [`Tally`] counts them for one
 //! request, and [`read_repair`] compares what the replicas of a read answered. Tallies count per data

@@ -1,10 +1,9 @@
-//! What the replicas of a read disagree about, and who has to be told the merged result.
+//! Read repair: finds the replicas that disagree in a read and must be sent the merged record.
 //!
-//! A read gets the whole set from one replica and digests from the others. If all digests are
-//! equal nothing is to do; otherwise one full set per *different* digest is fetched (replicas with
-//! equal digests hold equal sets), the sets are merged, and every replica whose digest is not that
-//! of the merge lacks something. A replica that holds nothing under the key answers "nothing",
-//! which is a digest of its own: absence is a difference to repair, never evidence of a deletion.
+//! A read gets the full record from one replica and digests from the others. If they differ, one
+//! record per *distinct* digest is fetched and merged, and every replica whose digest differs from
+//! the result is repaired. A missing key has a digest of its own: absence is a difference to
+//! repair, never evidence of a deletion.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! When a tombstone may go: the only judge of it in the product.
+//! Reclaim (tombstone garbage collection): the only code that decides when a tombstone may be
+//! erased.
 //!
 //! A tombstone that is erased while an older value can still arrive from anywhere brings that value
 //! back. Time proves nothing about messages, so reclaim counts **generations**: all members reach a
@@ -23,13 +24,13 @@
 //!   again and sends anew.
 //! - **Copies for others** are stored with the lowest stamp of what is in them. Each node tells until which
 //!   generation it held copies of which stamps (`held.rs`), since a hand-back goes out under a fresh stamp.
-//! - **Erasing** (`upkeep/reclaim.rs`, `replica/holder.rs`): owners lead a partition in turns of eight generations.
+//! - **Erasing** (`background/reclaim.rs`, `replica/reclaim.rs`): owners lead a partition in turns of eight generations.
 //!   The leader looks for sets that show nothing for `reclaim.min_age`, in order, a batch at a time. All owners
 //!   confirm those that they hold exactly and durably; where they differ the copies are first made
 //!   equal. Three generations
 //!   after the last confirmation, and after the last copy that could hold an older value, every member having told
 //!   so, all owners agree to show the sets to nobody any more, and then erase what is still exactly that.
-//! - **Rows of ended writers** (`version/fold.rs`): every start of a node that writes a key leaves a row in its
+//! - **Rows of ended writers** (`version/prune.rs`): every start of a node that writes a key leaves a row in its
 //!   context. A row whose writes were all superseded only keeps late carriers of them out, as a tombstone does, so
 //!   it goes by the same confirmations, generations and reports, once a key has eight of them. Owners confirm that
 //!   they have exactly that row as a spent one, not that they hold the same set: this stays true while clients

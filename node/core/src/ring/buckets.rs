@@ -77,7 +77,7 @@ pub enum Declared {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BucketRefused {
     /// The bucket was declared with the other mode.
-    #[error("the mode of bucket {bucket} was fixed when it was declared")]
+    #[error("the mode of bucket {bucket} cannot be changed once the bucket is declared")]
     ModeFixed {
         /// Its name, escaped.
         bucket: String,
@@ -85,12 +85,12 @@ pub enum BucketRefused {
     },
     /// As many buckets are declared as may be.
     #[error(
-        "{MAX_BUCKETS} buckets are declared, the most that there may be: every node holds all of them \
-         in the cluster document"
+        "the limit of {MAX_BUCKETS} declared buckets is reached: every node holds all of them in \
+         the cluster document"
     )]
     TooMany,
     /// A level asks for more copies than there are.
-    #[error("`{field}` asks for {asked} copies, but every key has {copies}")]
+    #[error("`{field}` requires {asked} replicas, but the replication factor is {copies}")]
     Unreachable {
         /// `r` or `w`.
         field: &'static str,
@@ -101,8 +101,8 @@ pub enum BucketRefused {
     },
     /// A member may be too old for the mode.
     #[error(
-        "node {node} runs version {version} and does not know the mode `redis`. try: again once every node runs 0.2 \
-         or newer"
+        "node {node} runs version {version}, which does not support the mode `redis`. try: \
+         upgrade every node to 0.2 or newer"
     )]
     Unready {
         node: NodeId,
@@ -110,7 +110,7 @@ pub enum BucketRefused {
         version: String,
     },
     /// The life of values is out of bounds.
-    #[error("`ttl` is {0} seconds; it must be from 1 to {TTL_MAX_SECONDS}, or null for ever")]
+    #[error("`ttl` is {0} seconds; it must be from 1 to {TTL_MAX_SECONDS}, or null for no expiry")]
     Ttl(u64),
 }
 

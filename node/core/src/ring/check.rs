@@ -67,11 +67,11 @@ impl Document {
         self.validate_buckets()?;
         self.validate_operations()?;
         let locks = &self.restores.0;
-        require(locks.len() <= MAX_RESTORES, "restores", "are at most 16")?;
+        require(locks.len() <= MAX_RESTORES, "restores", "must have at most 16 entries")?;
         require(
             locks.keys().all(|id| *id <= self.epoch),
             "restores",
-            "have an id above the epoch",
+            "must not have an id above the epoch",
         )?;
         let expected = partition::count(self.partition_bits) as usize;
         if self.table.len() != expected {
@@ -88,25 +88,25 @@ impl Document {
     fn validate_identity(&self) -> Result<(), InvalidDocument> {
         require(!self.cluster_id.is_nil(), "clusterId", "is nil")?;
         require(is_name(&self.cluster_name), "clusterName", "must be 1 to 128 printable bytes")?;
-        require(self.epoch >= 1, "epoch", "starts at 1")?;
+        require(self.epoch >= 1, "epoch", "must be at least 1")?;
         require(
             self.parent_hash.is_none() == (self.epoch == 1),
             "parentHash",
-            "is absent at epoch 1 and only there",
+            "must be absent at epoch 1 and present afterwards",
         )?;
-        require(self.partition_bits <= MAX_PARTITION_BITS, "partitionBits", "is at most 16")?;
+        require(self.partition_bits <= MAX_PARTITION_BITS, "partitionBits", "must be at most 16")?;
         let centers = self.replication.len();
         require(
             (1..=MAX_DATACENTERS).contains(&centers),
             "replication",
-            "names 1 to 16 data centers",
+            "must list 1 to 16 data centers",
         )?;
         for (datacenter, copies) in &self.replication {
             require(is_name(datacenter), "replication", "has an empty or overlong name")?;
             require(
                 (1..=MAX_REPLICATION).contains(copies),
                 "replication",
-                "is 1 to 16 copies in each data center",
+                "must be 1 to 16 replicas in each data center",
             )?;
         }
         Ok(())
@@ -114,7 +114,7 @@ impl Document {
 
     fn validate_members(&self) -> Result<(), InvalidDocument> {
         let count = self.members.len();
-        require((1..=MAX_MEMBERS).contains(&count), "members", "are 1 to 2048")?;
+        require((1..=MAX_MEMBERS).contains(&count), "members", "must have 1 to 2048 entries")?;
         for (id, member) in &self.members {
             let problem = if id.is_nil() {
                 "has a nil id"
@@ -133,7 +133,7 @@ impl Document {
     }
 
     fn validate_buckets(&self) -> Result<(), InvalidDocument> {
-        require(self.buckets.len() <= MAX_BUCKETS, "buckets", "are at most 1024")?;
+        require(self.buckets.len() <= MAX_BUCKETS, "buckets", "must have at most 1024 entries")?;
         let replicas = self.replication.values().sum::<u32>();
         let all = self.buckets.values().chain([&self.defaults]);
         for settings in all {
@@ -142,15 +142,19 @@ impl Document {
             require(
                 reachable(settings.r) && reachable(settings.w),
                 "buckets",
-                "have an r or w that their replicas cannot reach",
+                "r and w must be reachable with the replication factor",
             )?;
-            require(settings.ttl != Some(0), "buckets", "have no ttl or one of at least 1 second")?;
+            require(settings.ttl != Some(0), "buckets", "ttl must be absent or at least 1 second")?;
         }
         Ok(())
     }
 
     fn validate_operations(&self) -> Result<(), InvalidDocument> {
-        require(self.operations.len() <= KEPT_OPERATIONS, "operations", "are at most 64")?;
+        require(
+            self.operations.len() <= KEPT_OPERATIONS,
+            "operations",
+            "must have at most 64 entries",
+        )?;
         for (id, record) in &self.operations {
             let problem = if !is_name(id) {
                 "has an id that is not 1 to 128 printable bytes"
@@ -173,7 +177,7 @@ impl Document {
             }
         }
         let running = self.operations.values().filter(|record| record.is_running()).count();
-        require(running <= MAX_RUNNING, "operations", "run 8 at once at the most")
+        require(running <= MAX_RUNNING, "operations", "at most 8 may run at once")
     }
 
     fn progress_problem(&self, progress: &Progress) -> Option<&'static str> {
@@ -210,7 +214,11 @@ impl Document {
             let (datacenter, slot) = entry.moving()?;
             Some((index, datacenter, slot.owner, slot.state.successor()?.node))
         });
-        require(moving.eq(recorded), "operations", "and the slots that change hands disagree")
+        require(
+            moving.eq(recorded),
+            "operations",
+            "the recorded moves do not match the moving slots",
+        )
     }
 
     fn validate_entry(&self, index: usize, entry: &PartitionEntry) -> Result<(), InvalidDocument> {
@@ -219,15 +227,15 @@ impl Document {
             return at("has a version outside 1 to the epoch");
         }
         if !entry.slots.keys().eq(self.replication.keys()) {
-            return at("does not name exactly the data centers of the replication");
+            return at("does not list the same data centers as `replication`");
         }
         for (slots, copies) in entry.slots.values().zip(self.replication.values()) {
             if slots.len() != *copies as usize {
-                return at("has more or fewer slots than the replication asks for");
+                return at("has a slot count that differs from the replication factor");
             }
         }
         if entry.slots.values().flatten().filter(|slot| slot.state.moves()).count() > 1 {
-            return at("has more than one slot that changes hands");
+            return at("has more than one moving slot");
         }
         for (datacenter, slots) in &entry.slots {
             let (mut owners, mut machines) = (BTreeSet::new(), BTreeSet::new());
@@ -235,13 +243,13 @@ impl Document {
                 self.validate_tenures(entry, slot).or_else(at)?;
                 for node in slot.named().collect::<BTreeSet<_>>() {
                     match self.members.get(&node) {
-                        None => return at("names an owner that is no member"),
+                        None => return at("names an owner that is not a member"),
                         Some(member) if member.datacenter != *datacenter => {
-                            return at("names an owner of another data center");
+                            return at("names an owner in another data center");
                         }
                         Some(_) if !owners.insert(node) => return at("names one owner twice"),
                         Some(member) if !machines.insert(&member.machine) && self.epoch == 1 => {
-                            return at("puts two copies on one machine");
+                            return at("puts two replicas on one machine");
                         }
                         Some(_) => {}
                     }

@@ -1,4 +1,4 @@
-//! The hash that places a key on the ring.
+//! Consistent hashing: maps a key to its position on the ring.
 //!
 //! xxh3-64, seeded with the cluster's seed, over (bucket length as one byte, bucket, key). The
 //! length byte keeps ("ab", "c") and ("a", "bc") apart. The algorithm is frozen: a different answer

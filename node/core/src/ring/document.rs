@@ -254,7 +254,7 @@ impl std::str::FromStr for DocumentHash {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        from_hex(text).map(Self).ok_or("a document hash has 64 lower-case hexadecimal digits")
+        from_hex(text).map(Self).ok_or("a document hash must be 64 lower-case hexadecimal digits")
     }
 }
 

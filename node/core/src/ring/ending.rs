@@ -84,13 +84,15 @@ pub fn why_failed(record: &OperationRecord) -> Option<String> {
     let OperationState::Failed(summary) = &record.state else { return None };
     if record.operation.kind == OperationKind::Join {
         let node = Named(record.operation.node);
-        return Some(format!("{node} is no member any more; let it join again under another id"));
+        return Some(format!(
+            "{node} is no longer a member; submit the join again with a new operation id"
+        ));
     }
     let left = summary.moves.saturating_sub(summary.moved);
     Some(format!(
-        "{} still holds copies: {left} of {} moves could not be made, since who was to take them is no \
-         member any more or would stand beside another copy, or since too few other copies are left; ask \
-         again under another id, which plans anew",
+        "{} still holds replicas: {left} of {} moves failed because the target is no longer a \
+         member, the target shares a machine with another replica, or too few replicas remain; \
+         submit the operation with a new id to plan it again",
         Named(goes(record)),
         summary.moves
     ))

@@ -1,11 +1,11 @@
-//! Where the nodes of one data center stand, how many copies of a partition each place may hold,
-//! and which share of all copies each node gets by its weight.
+//! Failure domains of a data center (zones, racks, machines): how many replicas of a partition each
+//! may hold, and each node's weighted share of all replicas.
 //!
-//! Hard rules: copies of one partition on distinct machines, and no more of them in a rack or zone
-//! than its cap. Caps are the strictest under which the machines still have room for all copies:
-//! one where there are enough racks and zones. A share is the weight's part of all slots; a place
-//! that is full before it reached its part leaves the rest to the others (water-filling), down the
-//! tree of zones, racks, machines and nodes. So every set of shares is one that some table has.
+//! Replicas of a partition must be on distinct machines and within the limit of each rack and zone.
+//! The limits are the strictest that still fit all replicas: one, given enough racks and zones.
+//! Shares are proportional to weight. A domain that reaches its limit leaves the remainder to the
+//! others (water-filling), from zones down to nodes, so some partition table always realises the
+//! shares.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use crate::id::NodeId;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum PlanWarning {
     /// Some partitions have several copies in one zone.
-    #[error("data center {datacenter}: up to {copies} copies of a partition share a zone")]
+    #[error("data center {datacenter}: up to {copies} replicas of a partition share a zone")]
     SharedZone {
         /// Where.
         datacenter: String,
@@ -24,7 +24,7 @@ pub enum PlanWarning {
         copies: u32,
     },
     /// Some partitions have several copies in one rack.
-    #[error("data center {datacenter}: up to {copies} copies of a partition share a rack")]
+    #[error("data center {datacenter}: up to {copies} replicas of a partition share a rack")]
     SharedRack {
         /// Where.
         datacenter: String,
@@ -34,7 +34,8 @@ pub enum PlanWarning {
     /// A place holds as many copies as its rule allows, which is less than its weight asks for: its
     /// nodes get less than their share, all others more.
     #[error(
-        "data center {datacenter}: {kind} {name} is full with {holds} of the {wanted} copies that its weight asks for"
+        "data center {datacenter}: placement rules limit {kind} {name} to {holds} of the \
+         {wanted} replicas that its weight calls for"
     )]
     Full {
         /// Where.

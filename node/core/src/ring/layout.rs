@@ -43,8 +43,8 @@ pub struct Plan {
 pub enum PlanError {
     /// Copies of one partition must lie on distinct machines.
     #[error(
-        "data center {datacenter} has {machines} machines with weight, but {copies} copies need \
-         {copies} distinct machines: name more machines or ask for fewer copies"
+        "data center {datacenter} has {machines} machines with non-zero weight, but {copies} \
+         replicas need {copies} distinct machines: add machines or lower the replication factor"
     )]
     TooFewMachines {
         /// Where.
@@ -55,7 +55,7 @@ pub enum PlanError {
         copies: u32,
     },
     /// The ring cannot be cut that finely.
-    #[error("a ring is cut by at most 16 bits, not {0}")]
+    #[error("partition bits must be at most 16, not {0}")]
     TooManyBits(u8),
 }
 

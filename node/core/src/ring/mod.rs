@@ -1,4 +1,4 @@
-//! The ring: where a key lies and who owns it.
+//! The consistent hashing ring: maps keys to partitions and partitions to owners.
 //!
 //! A key hashes to a point (`hash`), the point lies in one of 2^k equal arcs (`partition`), and the
 //! cluster document (`document`, valid by itself if `check` says so) names the owners of every arc

@@ -76,7 +76,7 @@ impl<'de> Deserialize<'de> for BucketName {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = String::deserialize(deserializer)?;
         Self::parse(&text).ok_or_else(|| {
-            D::Error::custom("a bucket name has 1 to 255 bytes, escaped as %XX outside ASCII")
+            D::Error::custom("a bucket name must be 1 to 255 bytes, escaped as %XX outside ASCII")
         })
     }
 }

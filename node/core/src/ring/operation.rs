@@ -51,7 +51,9 @@ pub fn plan_for(
     }
     let leaves_with_data = operation.kind == OperationKind::Leave && operation.rebalance;
     if !operation.also.is_empty() && !leaves_with_data {
-        return Err(OperationRefused::Malformed("`also` goes with a leave that moves data"));
+        return Err(OperationRefused::Malformed(
+            "`also` is valid only for a leave that moves data",
+        ));
     }
     let mut child = begun(parent);
     let mut state = OperationState::Done;

@@ -128,8 +128,9 @@ fn goal(
     replaces: Option<NodeId>,
 ) -> Result<Goal, OperationRefused> {
     let malformed = OperationRefused::Malformed;
-    let node = || operation.node.ok_or(malformed("this kind needs a node"));
-    let member = || operation.member.clone().ok_or(malformed("this kind needs a member entry"));
+    let node = || operation.node.ok_or(malformed("this kind of operation needs a node"));
+    let member =
+        || operation.member.clone().ok_or(malformed("this kind of operation needs a member entry"));
     let known = |node: NodeId| match document.members.contains_key(&node) {
         true => Ok(node),
         false => Err(OperationRefused::NotAMember(node)),
@@ -167,7 +168,9 @@ pub(super) fn leads_out(document: &Document, node: NodeId) -> Option<&String> {
 /// Every partition is cut in two; each half keeps the slots of the whole.
 fn double(child: &mut Document) -> Result<OperationState, OperationRefused> {
     if child.partition_bits >= MAX_PARTITION_BITS {
-        return Err(OperationRefused::Malformed("the ring cannot be cut more finely"));
+        return Err(OperationRefused::Malformed(
+            "the ring already has the maximum number of partitions",
+        ));
     }
     let halves = |entry: &PartitionEntry| {
         let half = PartitionEntry { version: child.epoch, ..entry.clone() };

@@ -1,4 +1,4 @@
-//! Numbers that look random and are the same everywhere.
+//! Deterministic pseudo-random numbers, identical on every node.
 
 /// splitmix64 (Steele, Lea, Flood 2014): the plan must be the same everywhere.
 pub(super) struct Draw(u64);

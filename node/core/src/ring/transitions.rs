@@ -1,5 +1,5 @@
-//! Which document may follow which. One pure function, asked by every acceptor before it promises
-//! or accepts anything; what it refuses nobody can bring in, whoever proposes it.
+//! Legal transitions of the cluster document. Every acceptor calls this pure function before it
+//! promises or accepts, so no proposer can commit an illegal change.
 //!
 //! What is fixed for ever: cluster id and name, seed, token secret, N per data center, the mode of
 //! the defaults and of a declared bucket, a finished operation. The table changes slot by slot
@@ -35,18 +35,18 @@ pub enum IllegalChange {
         found: u64,
     },
     /// The child names another parent.
-    #[error("the parent hash is not the hash of the document of the epoch before")]
+    #[error("the parent hash does not match the document of the previous epoch")]
     Parent,
     /// Cluster id, name, seed or token secret differ.
-    #[error("`{0}` never changes")]
+    #[error("`{0}` cannot be changed")]
     Identity(&'static str),
     /// Copies per data center differ.
-    #[error("`replication` is fixed when the cluster is formed")]
+    #[error("`replication` cannot be changed once the cluster is formed")]
     Replication,
     /// The ring is cut differently.
     #[error(
-        "`partitionBits` only rises by one, each half keeping the slots of the whole, while no \
-         operation runs"
+        "`partitionBits` can only increase by one, while no operation is running, and both \
+         halves of a partition must keep its slots"
     )]
     PartitionBits,
     /// An entry differs by more than one arrow of one slot.
@@ -56,20 +56,20 @@ pub enum IllegalChange {
         index: usize,
     },
     /// No arrow leads there, or it rests on too little.
-    #[error("the slot of partition {index} cannot take that step: {missing}")]
+    #[error("illegal slot transition in partition {index}: {missing}")]
     Arrow {
         /// Which partition.
         index: usize,
         missing: String,
     },
     /// No running operation says of the slot what the table does.
-    #[error("partition {index} and the move that a running operation records of it disagree")]
+    #[error("partition {index} does not match the move recorded by a running operation")]
     MoveRecord {
         /// Which partition.
         index: usize,
     },
     /// The new owner would stand on the machine of another copy.
-    #[error("the new owner in partition {index} stands on the machine of another copy")]
+    #[error("the new owner of partition {index} shares a machine with another replica")]
     MachineShared {
         /// Which partition.
         index: usize,
@@ -81,25 +81,27 @@ pub enum IllegalChange {
     #[error("member {0} cannot change its data center")]
     MemberMoved(NodeId),
     /// A member stands on another machine, and no relocate in this epoch says so.
-    #[error("member {0} changes its machine without a relocate that is recorded with it")]
+    #[error("member {0} can change its machine only through a relocate in the same document")]
     MachineChanged(NodeId),
     /// A relocate is recorded whose member is not as before but for its machine.
-    #[error("operation {0} is a relocate: it changes the machine of one member and nothing else")]
+    #[error("operation {0} is a relocate and may change only the machine of one member")]
     Relocate(String),
     /// A declared bucket's mode differs.
-    #[error("the mode of bucket {0} was fixed when it was declared")]
+    #[error("the mode of bucket {0} cannot be changed once the bucket is declared")]
     BucketMode(String),
     /// The mode of buckets without an entry differs.
-    #[error("the mode of buckets without an entry was fixed when the cluster was formed")]
+    #[error("the default bucket mode cannot be changed once the cluster is formed")]
     DefaultsMode,
     /// A declared bucket is gone.
     #[error("bucket {0} was declared and cannot be undeclared")]
     BucketRemoved(String),
     /// A finished operation differs, or a younger one was forgotten before an older one.
-    #[error("operation {0} is finished: its record never changes")]
+    #[error("operation {0} is finished and cannot be changed")]
     Operation(String),
     /// A running operation changed otherwise than by the arrows of its moves, or ended early.
-    #[error("operation {0} runs: only its moves change, and it ends when they are over")]
+    #[error(
+        "operation {0} is running: only its moves may change, and it ends when they are complete"
+    )]
     OperationStep(String),
 }
 

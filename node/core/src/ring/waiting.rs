@@ -53,10 +53,10 @@ enum Wrong {
 impl fmt::Display for Part {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(match self {
-            Self::Taker => "which takes copies over",
-            Self::Giver => "which gives copies",
-            Self::Owner => "which holds other copies of what is to move",
-            Self::Survivor => "which holds one of too few copies from which others are made anew",
+            Self::Taker => "which receives replicas",
+            Self::Giver => "which sends replicas",
+            Self::Owner => "which holds other replicas of the moving partitions",
+            Self::Survivor => "which holds a surviving replica needed for the rebuild",
         })
     }
 }
@@ -64,9 +64,9 @@ impl fmt::Display for Part {
 impl fmt::Display for Wrong {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Away => out.write_str("does not answer"),
-            Self::Unfit => out.write_str("serves no data"),
-            Self::Behind(epoch) => write!(out, "has come to epoch {epoch} only"),
+            Self::Away => out.write_str("is not responding"),
+            Self::Unfit => out.write_str("is not serving data"),
+            Self::Behind(epoch) => write!(out, "is still at epoch {epoch}"),
         }
     }
 }
@@ -193,16 +193,19 @@ mod tests {
         let id = node(7);
         assert_eq!(
             taker,
-            format!("2 moves wait for node {id}, which takes copies over: it does not answer")
+            format!("2 moves wait for node {id}, which receives replicas: it is not responding")
         );
         let giver = why_with(node(0), Shows::Unfit).unwrap();
-        assert!(giver.contains("2 moves wait") && giver.ends_with("it serves no data"), "{giver}");
+        assert!(
+            giver.contains("2 moves wait") && giver.ends_with("it is not serving data"),
+            "{giver}"
+        );
         // What was begun goes on without the other owners, or steps back by itself.
         let owner = why_with(node(1), Shows::Away).unwrap();
-        assert!(owner.starts_with("1 move waits") && owner.contains("other copies"), "{owner}");
+        assert!(owner.starts_with("1 move waits") && owner.contains("other replicas"), "{owner}");
         assert_eq!(why_with(node(7), Shows::Up(6)), None, "the newest is on its way");
         let behind = why_with(node(7), Shows::Up(5)).unwrap();
-        assert!(behind.ends_with("it has come to epoch 5 only"), "{behind}");
+        assert!(behind.ends_with("it is still at epoch 5"), "{behind}");
     }
 
     #[test]
@@ -223,7 +226,10 @@ mod tests {
         let told = why(&[0, 1]).unwrap();
         let id = node(1);
         assert!(told.starts_with(&format!("2 moves wait for node {id}")), "{told}");
-        assert!(told.contains("too few copies") && told.ends_with("it does not answer"), "{told}");
+        assert!(
+            told.contains("surviving replica") && told.ends_with("it is not responding"),
+            "{told}"
+        );
     }
 
     #[test]

@@ -56,7 +56,7 @@ const SIBLING_MIN_BYTES: usize = ROW_MIN_BYTES + 9;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// Written by another version of Kvasir, or not by Kvasir at all. Upgrading this node may help.
-    #[error("{what} has version {found}, but only version {known} is known here")]
+    #[error("{what} has version {found}, but this node supports only version {known}")]
     UnknownVersion {
         /// Which layout.
         what: &'static str,
@@ -66,7 +66,7 @@ pub enum CodecError {
         known: u8,
     },
     /// The bytes end in the middle of something.
-    #[error("the bytes end before {0}")]
+    #[error("unexpected end of data while reading {0}")]
     Truncated(&'static str),
     /// The bytes could be read, but are not the one form in which this value is written.
     #[error("not in canonical form: {0}")]
@@ -176,7 +176,7 @@ impl SiblingSet {
         match set.version() == version {
             true => Ok(set),
             false => {
-                Err(CodecError::NotCanonical("a set is written in a version that it does not need"))
+                Err(CodecError::NotCanonical("a record uses a newer format version than it needs"))
             }
         }
     }
@@ -306,7 +306,7 @@ impl<'a> Reader<'a> {
     pub(super) fn end(&self) -> Result<(), CodecError> {
         match self.rest {
             [] => Ok(()),
-            _ => Err(CodecError::NotCanonical("bytes follow the end")),
+            _ => Err(CodecError::NotCanonical("trailing bytes")),
         }
     }
 
@@ -386,17 +386,18 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn context(&mut self) -> Result<Context, CodecError> {
-        let count = self.count("the vector", ROW_MIN_BYTES)?;
+        let count = self.count("the version vector", ROW_MIN_BYTES)?;
         let mut vector = room_for(count);
         for _ in 0..count {
             let Dot { actor, count } = self.dot()?;
             if vector.last().is_some_and(|(last, _)| *last >= actor) {
-                return Err(CodecError::NotCanonical("the vector is not in order"));
+                return Err(CodecError::NotCanonical("the version vector is not in order"));
             }
             vector.push((actor, count));
         }
-        let cloud = self.dots("the cloud")?;
-        let unfolded = CodecError::NotCanonical("the cloud holds what belongs to the vector");
+        let cloud = self.dots("the dot cloud")?;
+        let unfolded =
+            CodecError::NotCanonical("the dot cloud holds dots that belong in the version vector");
         Context::from_canonical(vector.into(), cloud).ok_or(unfolded)
     }
 

@@ -1,4 +1,4 @@
-//! A hash or a set as one value: how HTTP shows it and takes it back, and so how exports keep it.
+//! The JSON encoding of a Redis hash or set, used by HTTP reads and writes and by exports.
 //!
 //! ```json
 //! {"type":"hash","value":{"field":"5"}}
@@ -27,7 +27,7 @@ pub const MEDIA_TYPE: &str = "application/vnd.kvasir.parts+json";
 
 /// The value is no hash and no set. Nothing was stored; the same fails again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the value is no hash or set as a read shows them: {0}")]
+#[error("the value is not a hash or set in the JSON format that reads return: {0}")]
 pub struct NotWhole(String);
 
 #[derive(Serialize, Deserialize)]

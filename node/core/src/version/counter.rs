@@ -1,8 +1,8 @@
-//! Increments: a counter is the number of dots that are held of it.
+//! Counter CRDT: a counter's value is the number of dots that it holds.
 //!
-//! An increment by k takes k dots, which stand one behind the other and are kept as a run. So a counter takes as many
-//! bytes for a million increments as for one, and the merge is that of all other writes: whoever replaces a number takes
-//! away exactly the increments that it had read, however many came meanwhile.
+//! An increment by k takes k consecutive dots, stored as a run, so a million increments take as
+//! many bytes as one. Counters merge like all other writes: overwriting a number removes exactly
+//! the increments that were read, not concurrent ones.
 //!
 //! A run holds dots of one counter. Where a part of it was taken away elsewhere, the rest stays.
 

@@ -1,13 +1,13 @@
-//! Hybrid clock stamps: close to the wall clock, never behind what was already seen.
+//! Hybrid logical clock: timestamps close to the wall clock and never behind one already seen.
 //!
-//! Stamps never decide what supersedes what (contexts do). They order siblings for people, and
-//! decide between siblings in last-write-wins buckets, where a later write must not get a lower
-//! stamp merely because another machine's clock is slow.
+//! Causal contexts, not timestamps, decide which write supersedes which. Timestamps order siblings
+//! for display and pick the winner in last-write-wins buckets, where a later write must not lose
+//! because of a slow clock.
 //!
-//! A clock that is far ahead must not take all others along: a stamp more than [`AHEAD_MAX_MS`] ahead of
-//! the own wall clock is not followed. It is stored as it is, since replicas must hold equal bytes, and a
-//! later write still wins over it where it covers it. In the same way a clock that was set back by more
-//! than that begins anew at the wall clock.
+//! A timestamp more than [`AHEAD_MAX_MS`] ahead of the local wall clock does not advance the clock,
+//! so one bad clock cannot drag the others along. It is stored unchanged, since replicas must hold
+//! equal bytes, and a later write that covers it still wins. A clock set back by more than that
+//! restarts from the wall clock.
 //!
 //! Source: Kulkarni, Demirbas, Madappa, Avva, Leone, "Logical Physical Clocks" (2014), in the
 //! usual packing of 48 bits of milliseconds and 16 bits of counter.

@@ -14,7 +14,7 @@
 //!   restart, an erased key or another node makes it possible.
 //!
 //! The weaker rules that come to mind (go on from any own row, lease serials on the volume, refuse
-//! whatever exceeds one's own record) are refuted by the model in `tests/model_dots.rs`.
+//! whatever exceeds one's own record) are refuted by the model in `tests/model_dots/`.
 //!
 //! Whoever calls must hold the key's lock from reading the record until the new one is logged, must
 //! let the dot and the delta out only after that, and must treat a record that could not be read as
@@ -37,7 +37,7 @@ use super::version_vector::Context;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ContextRefused {
     /// The row's serial was not taken yet.
-    #[error("the context names {actor}, but only serials below {taken} were taken")]
+    #[error("the causal context names {actor}, but only serials below {taken} were allocated")]
     SerialNotTaken {
         /// The actor in the row.
         actor: Actor,
@@ -45,7 +45,9 @@ pub enum ContextRefused {
         taken: u64,
     },
     /// The row exceeds what was minted on the actor that the key's record counts on.
-    #[error("the context names {claimed}, but the last write of this actor here was {minted}")]
+    #[error(
+        "the causal context names {claimed}, but this actor's last write on this node was {minted}"
+    )]
     CountNotMinted {
         /// The dot in the row.
         claimed: Dot,

@@ -1,4 +1,5 @@
-//! What is stored under a key: a causal context and the siblings that nothing has superseded.
+//! Versioning with vector clocks (dotted version vectors): a record is a causal context plus the
+//! siblings that no write has superseded.
 //!
 //! A write is named by a [`Dot`]: an [`Actor`] (one start of one node) and a count. A
 //! [`SiblingSet`] holds the dots it has heard of, its [`Context`], and the siblings among them that

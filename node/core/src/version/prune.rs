@@ -1,4 +1,4 @@
-//! Rows of a context that nobody needs any more, and a set without them.
+//! Version vector pruning: removes obsolete rows from a record's causal context.
 //!
 //! A context gains a row with every start of a node that writes the key. A row whose actor has no sibling left says
 //! only that all its writes were superseded: it keeps a late carrier of one of them out. Once no such carrier

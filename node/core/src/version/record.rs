@@ -103,9 +103,7 @@ impl Record {
         };
         let set = SiblingSet::read(reader)?;
         if counting.is_some_and(|actor| !set.context().counts_on(actor)) {
-            return Err(CodecError::NotCanonical(
-                "a record counts on an actor that it has no dot of",
-            ));
+            return Err(CodecError::NotCanonical("a record has no dot of its current actor"));
         }
         Ok(Self { set, counting })
     }

@@ -1,15 +1,15 @@
-//! Commands that change a key by what it holds: the rules of buckets of the `redis` mode.
+//! Read-modify-write commands of buckets in `redis` mode.
 //!
-//! A key has one value and one life ([`super::redis_value`]):
+//! A key has one value and one TTL ([`super::redis_value`]):
 //!
-//! - A value written by SET says both, what the key holds and how long it lives. So does a delete.
-//! - EXPIRE and PERSIST write a life alone and never touch the value. So an EXPIRE beside a SET cannot bring the old
-//!   value back, and the later of the two says how long the key lives.
-//! - APPEND and SET with KEEPTTL write a value that leaves the life alone. They also write the life again that was in
-//!   force, *under its old stamp*: it may have stood in the value that they replace, and an EXPIRE that they had not seen
-//!   is newer than that.
-//! - INCR writes so many increments, HSET and SADD an entry for each name. They take the place of what was there under
-//!   these names, and leave the rest alone. HDEL and SREM write nothing.
+//! - SET writes both the value and the TTL. So does a delete.
+//! - EXPIRE and PERSIST write only the TTL. An EXPIRE concurrent with a SET cannot bring the old
+//!   value back, and the later of the two sets the TTL.
+//! - APPEND and SET with KEEPTTL write a value and rewrite the current TTL *with its old
+//!   timestamp*: it may have been part of the replaced value, and a concurrent EXPIRE must win over
+//!   it.
+//! - INCR writes increments; HSET and SADD write one entry per name, replacing only the entries of
+//!   those names. HDEL and SREM write nothing.
 //!
 //! A command runs on what a quorum holds ([`Key::of`]) and covers only what it has read. Commands of one transaction run
 //! one after another on one such reading and leave one write ([`Key::change`]).

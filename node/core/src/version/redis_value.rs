@@ -1,14 +1,15 @@
-//! What a key of a `redis` bucket is at a time: a string, a hash or a set, and how long it lives.
+//! Resolves a record of a `redis` bucket to its type (string, hash or set), value and TTL at a
+//! given time.
 //!
-//! 1. **Life.** The newest word on it counts, by (stamp, dot). If its end has come, the key is over: what it held is gone,
-//!    but for fields and members that were written after that end.
-//! 2. **Type.** The newest entry decides: the text, if it is one, or a field or a member. If there are none, increments
-//!    of the key make a string, and increments of fields a hash.
-//! 3. **Value.** A string is its newest text and the increments of the key; so is a field. Beside what is no number,
-//!    increments are not shown.
+//! 1. **TTL** (`life` in identifiers). The latest setting by (timestamp, dot) wins. On expiry the
+//!    key's contents are gone, except for fields and members written later.
+//! 2. **Type.** The latest entry decides: a text, a field or a member. Without entries, increments
+//!    of the key make a string and increments of fields a hash.
+//! 3. **Value.** A string or field is its latest text plus its increments. Increments of a
+//!    non-numeric text are ignored.
 //!
-//! So a key always is of one type, the same on every node. What belongs to another one is hidden until the next write
-//! takes it away.
+//! A key thus has one type, the same on every node. Entries of another type are hidden until the
+//! next write removes them.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -151,7 +151,9 @@ impl Shape {
         let nameless = |run: Run<'_>| run.of.field.as_ref().is_none_or(Bytes::is_empty);
         match set.siblings().values().all(is_mark) && set.counts().runs().all(nameless) {
             true => Ok(Self(set)),
-            false => Err(CodecError::NotCanonical("a shape holds something else than marks")),
+            false => {
+                Err(CodecError::NotCanonical("a record summary contains values instead of markers"))
+            }
         }
     }
 }

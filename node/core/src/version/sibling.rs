@@ -1,4 +1,4 @@
-//! One written value, or the mark that something was deleted.
+//! A sibling: one written value, with its expiry time if it has a TTL, or a tombstone.
 
 use bytes::Bytes;
 

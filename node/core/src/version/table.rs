@@ -92,9 +92,9 @@ fn places(actors: &[Actor]) -> impl FnMut(&Dot) -> u64 + '_ {
 pub(super) fn read_set(reader: &mut Reader<'_>) -> Result<SiblingSet, CodecError> {
     let (context, actors) = rows(reader)?;
     let dot = |reader: &mut Reader<'_>| {
-        let place = reader.number("the place of an actor")?;
+        let place = reader.number("an actor index")?;
         let actor = usize::try_from(place).ok().and_then(|place| actors.get(place));
-        let unknown = CodecError::NotCanonical("an actor is named that is not in the table");
+        let unknown = CodecError::NotCanonical("an actor index is out of range");
         Ok(Dot { actor: *actor.ok_or(unknown)?, count: reader.number("a count")? })
     };
     let count = reader.count("siblings", SIBLING_MIN_BYTES)?;
@@ -111,7 +111,7 @@ pub(super) fn read_set(reader: &mut Reader<'_>) -> Result<SiblingSet, CodecError
     for _ in 0..number {
         let first = dot(reader)?;
         let last = first.count.checked_add(reader.number("the length of a run")?);
-        let last = last.ok_or(CodecError::NotCanonical("a run has no end"))?;
+        let last = last.ok_or(CodecError::NotCanonical("a run length overflows"))?;
         if first.count == 0 || before.is_some_and(|end| end >= first) {
             return Err(CodecError::NotCanonical("increments are not in order"));
         }
@@ -119,9 +119,9 @@ pub(super) fn read_set(reader: &mut Reader<'_>) -> Result<SiblingSet, CodecError
         counts.add(Run { first, last, of: &counter(reader)? });
     }
     if counts.runs().len() != number {
-        return Err(CodecError::NotCanonical("a run of increments is written in pieces"));
+        return Err(CodecError::NotCanonical("a run of increments is fragmented"));
     }
-    let uncovered = CodecError::NotCanonical("a dot is held that is not in the context");
+    let uncovered = CodecError::NotCanonical("a stored dot is not in the causal context");
     let set =
         SiblingSet::from_parts(context, siblings.into()).and_then(|set| set.with_counts(counts));
     set.ok_or(uncovered)
@@ -140,7 +140,7 @@ pub(super) fn rows(reader: &mut Reader<'_>) -> Result<(Context, Vec<Actor>), Cod
             return Err(CodecError::NotCanonical("the table of actors is not in order"));
         }
         let mut end = reader.number("a count")?;
-        let runs = reader.count("runs beyond a hole", 2)?;
+        let runs = reader.count("runs after a gap", 2)?;
         if end == 0 && runs == 0 {
             return Err(CodecError::NotCanonical("an actor has no dot"));
         }
@@ -148,21 +148,21 @@ pub(super) fn rows(reader: &mut Reader<'_>) -> Result<(Context, Vec<Actor>), Cod
             vector.push((actor, end));
         }
         for _ in 0..runs {
-            let (gap, more) = (reader.number("a hole")?, reader.number("the length of a run")?);
+            let (gap, more) = (reader.number("a gap")?, reader.number("the length of a run")?);
             let first = end.checked_add(gap).and_then(|end| end.checked_add(1));
             let run = first.and_then(|first| Some((first, first.checked_add(more)?)));
-            let (first, last) = run.ok_or(CodecError::NotCanonical("a run has no end"))?;
+            let (first, last) = run.ok_or(CodecError::NotCanonical("a run length overflows"))?;
             cloud.insert(actor.dot(first), last);
             end = last;
         }
         actors.push(actor);
     }
-    let unfolded = CodecError::NotCanonical("there is no hole between two runs");
+    let unfolded = CodecError::NotCanonical("there is no gap between two runs");
     Ok((Context::from_canonical(vector.into(), cloud).ok_or(unfolded)?, actors))
 }
 
 fn counter(reader: &mut Reader<'_>) -> Result<Counter, CodecError> {
-    let flags = reader.byte("what increments are of")?;
+    let flags = reader.byte("the target of increments")?;
     let field = match flags & !FLAG_DOWN {
         0 => None,
         FLAG_FIELD => Some(reader.value("the name of a field")?),

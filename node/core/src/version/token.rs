@@ -58,12 +58,10 @@ impl fmt::Debug for TokenKey {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// Not a token at all, or cut off.
-    #[error(
-        "the context is not one that a Kvasir cluster issued: send it back exactly as received"
-    )]
+    #[error("the context was not issued by a Kvasir cluster: send it back exactly as received")]
     Malformed,
     /// Issued by a later version of Kvasir. Another node of the cluster may be able to read it.
-    #[error("the context has version {0}, which this node does not know")]
+    #[error("the context has version {0}, which this node does not support")]
     UnknownVersion(u8),
     /// Issued by another cluster.
     #[error("the context was issued by another cluster")]

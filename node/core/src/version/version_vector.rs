@@ -1,4 +1,5 @@
-//! A set of dots, kept small: a version vector plus a cloud of runs.
+//! The causal context, Kvasir's vector clock: a set of dots, stored as a version vector plus a dot
+//! cloud.
 //!
 //! The vector says "everything this actor minted up to count n"; the cloud holds what lies beyond a
 //! hole, as runs of dots. Holes are legal (a delta may overtake an earlier one) and are kept until filled.

@@ -1,7 +1,8 @@
-//! `POST /v1/cluster/init`: the first document, made from what the named nodes say of themselves.
+//! Cluster bootstrap (`POST /v1/cluster/init`): builds the first cluster document from what the
+//! listed nodes gossip.
 //!
-//! Refused before anything is promised: nodes that were not heard of, and a node that hears of a
-//! cluster already. Whatever is refused later left votes that the same request finishes.
+//! The request is refused before any vote if a node is undiscovered or this node sees an existing
+//! cluster. A later failure leaves votes behind, and repeating the request completes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +37,8 @@ impl Changes {
     pub async fn form(&self, request: InitRequest) -> Answered<DocumentAnswer> {
         if let Some(newest) = self.0.newest() {
             let newest = DocumentAnswer::of(&newest, false);
-            let problem = Problem::new(code::ALREADY_FORMED, "this node belongs to a cluster");
+            let problem =
+                Problem::new(code::ALREADY_FORMED, "this node is already part of a cluster");
             return Err(Box::new(problem.fact("newest", json(&newest))));
         }
         if self.0.acceptor.lock().await.state().init.is_none() {
@@ -48,7 +50,7 @@ impl Changes {
             document.restores = Restores::initial();
         }
         for warning in warnings {
-            tracing::warn!(%warning, "the first layout");
+            tracing::warn!(%warning, "placement warning for the initial layout");
         }
         let (control, first) = (self.0.clone(), Sealed::new(document));
         let asked = first.clone();
@@ -61,14 +63,14 @@ impl Changes {
             // Also when it was an earlier attempt at the same that was finished.
             Ok(formed) if same_wish(&asked, &formed) => Ok(DocumentAnswer::of(&formed, true)),
             Ok(formed) => {
-                let detail = "an earlier init was in force or was finished instead of this one";
+                let detail = "the cluster was formed by an earlier init request";
                 let newest = DocumentAnswer::of(&formed, false);
                 let problem = Problem::new(code::ALREADY_FORMED, detail);
                 Err(Box::new(problem.fact("newest", json(&newest))))
             }
             Err(ballots::FormError::Outcome(FormingOutcome::Conflict { node, holds })) => {
                 let detail = format!(
-                    "node {node} holds a document of another cluster, {}; nothing was formed",
+                    "node {node} belongs to another cluster, {}; no cluster was formed",
                     holds.cluster_id
                 );
                 not_ready(detail, vec![node.to_string()], WRONG_VOLUME)
@@ -81,8 +83,9 @@ impl Changes {
             }
             Err(ballots::FormError::Silent(nodes)) => {
                 let nodes = nodes.iter().map(ToString::to_string).collect();
-                let hint = "see that every named node runs, then send the same request again";
-                not_ready("not all named nodes answered".to_string(), nodes, hint)
+                let hint =
+                    "check that every listed node is running, then send the same request again";
+                not_ready("not all listed nodes responded".to_string(), nodes, hint)
             }
         }
     }
@@ -128,8 +131,8 @@ impl Changes {
         if unheard.is_empty() {
             return Ok(members);
         }
-        let hint = "see that they run and that the nodes name each other as seeds, then try again";
-        not_ready("gossip has not heard of every named node yet".to_string(), unheard, hint)
+        let hint = "check that the nodes are running and list each other as seeds, then try again";
+        not_ready("gossip has not discovered every listed node yet".to_string(), unheard, hint)
     }
 
     /// A blank node must not form a second cluster beside one that it hears of: a volume of another
@@ -146,8 +149,7 @@ impl Changes {
         let clusters: BTreeSet<String> =
             formed.iter().filter(|m| !m.cluster.is_nil()).map(|m| m.cluster.to_string()).collect();
         let clusters = clusters.into_iter().collect::<Vec<_>>().join(", ");
-        let detail =
-            format!("nodes that this one hears of belong to a cluster already: {clusters}");
+        let detail = format!("some discovered nodes already belong to a cluster: {clusters}");
         not_ready(detail, nodes, WRONG_VOLUME)
     }
 }
@@ -160,30 +162,32 @@ fn copies_where_members_are(
 ) -> Answered<()> {
     if !(1..=MAX_DATACENTERS).contains(&replication.len()) {
         let detail = format!("`replication` names {} data centers", replication.len());
-        let hint = format!("name 1 to {MAX_DATACENTERS}, each with the copies that it keeps");
+        let hint =
+            format!("list 1 to {MAX_DATACENTERS} data centers, each with its replication factor");
         return Err(Box::new(Problem::new(code::BAD_REQUEST, detail).hint(hint)));
     }
     let wrong = replication.iter().find(|(_, copies)| !(1..=MAX_REPLICATION).contains(copies));
     if let Some((datacenter, copies)) = wrong {
-        let detail = format!("`replication` asks for {copies} copies in data center {datacenter}");
-        let hint = format!("a data center keeps 1 to {MAX_REPLICATION} copies");
+        let detail =
+            format!("`replication` requests {copies} replicas in data center {datacenter}");
+        let hint =
+            format!("the replication factor of a data center must be 1 to {MAX_REPLICATION}");
         return Err(Box::new(Problem::new(code::BAD_REQUEST, detail).hint(hint)));
     }
     let elsewhere = members.iter().find(|(_, m)| !replication.contains_key(&m.datacenter));
     let Some((node, member)) = elsewhere else { return Ok(()) };
     let named = replication.keys().cloned().collect::<Vec<_>>().join(", ");
     let detail = format!(
-        "node {node} is in data center {}, and `replication` keeps copies in {named} alone",
+        "node {node} is in data center {}, but `replication` lists only {named}",
         member.datacenter
     );
-    let hint = "say in `replication` how many copies its data center keeps, or correct \
-                node.datacenter of that node";
+    let hint = "add its data center to `replication`, or correct node.datacenter on that node";
     Err(Box::new(Problem::new(code::BAD_REQUEST, detail).hint(hint)))
 }
 
 fn unplannable(error: layout::PlanError) -> Box<Problem> {
-    let hint = "start more nodes or ask for fewer replicas; to try several nodes on one host, give each its own \
-                node.machine";
+    let hint = "start more nodes or lower the replication factor; to try several nodes on one host, \
+         give each its own node.machine";
     Box::new(match error {
         layout::PlanError::TooFewMachines { .. } => Problem::from(error).hint(hint),
         layout::PlanError::TooManyBits(_) => error.into(),

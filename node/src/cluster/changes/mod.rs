@@ -1,4 +1,5 @@
-//! Changes of the cluster that somebody asks for: forming it, operations, a document put by hand.
+//! Cluster changes requested through the admin API: bootstrap, operations and direct updates of the
+//! cluster document.
 
 mod bootstrap;
 mod dry_run;
@@ -28,7 +29,7 @@ pub struct Changes(pub Rc<Control>);
 
 /// What a node answers that belongs to no cluster.
 pub fn not_formed() -> Box<Problem> {
-    let problem = Problem::new(code::NOT_FORMED, "this node belongs to no cluster yet");
+    let problem = Problem::new(code::NOT_FORMED, "this node is not part of a cluster yet");
     Box::new(problem.hint("form one with `kvasir init`"))
 }
 
@@ -56,7 +57,7 @@ impl Changes {
             return Err(stale(&newest));
         }
         if document.parent_hash != Some(parent) {
-            let detail = "`document.parentHash` must be `parentHash`";
+            let detail = "`document.parentHash` must equal `parentHash`";
             return problem(code::BAD_REQUEST, detail);
         }
         self.propose(document).await
@@ -95,7 +96,8 @@ impl Changes {
             ),
             ProposeError::NoCluster => Box::new(Problem::new(code::NOT_FORMED, detail)),
             ProposeError::Fork(node) => {
-                tracing::error!(%node, "the ring is forked: a person must look");
+                tracing::error!(%node, "members hold conflicting cluster documents for one epoch; manual \
+                     intervention is required");
                 Box::new(Problem::new(code::INTERNAL, detail))
             }
         }
@@ -107,10 +109,10 @@ fn json(answer: &DocumentAnswer) -> serde_json::Value {
 }
 
 fn stale(newest: &Sealed) -> Box<Problem> {
-    let detail = format!("epoch {} is in force", newest.epoch);
+    let detail = format!("the current epoch is {}", newest.epoch);
     let newest = DocumentAnswer::of(newest, false);
     let problem = Problem::new(code::STALE_PARENT, detail).fact("newest", json(&newest));
-    Box::new(problem.hint("make the change again from the newest document"))
+    Box::new(problem.hint("apply the change to the latest cluster document and try again"))
 }
 
 fn member(view: &MemberView) -> Member {

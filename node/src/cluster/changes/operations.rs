@@ -38,14 +38,20 @@ impl Changes {
                     let record = chosen.operations.get(&request.id);
                     return match record {
                         Some(record) => Ok(OperationStatus::of(&request.id, record)),
-                        None => problem(code::INTERNAL, "the chosen document lost the operation"),
+                        None => problem(
+                            code::INTERNAL,
+                            "the operation is missing from the committed cluster document",
+                        ),
                     };
                 }
                 Err(ProposeError::Stale(_)) => {}
                 Err(error) => return Err(self.refused(error)),
             }
         }
-        problem(code::NO_MAJORITY, "other changes were faster five times in a row; try again")
+        problem(
+            code::NO_MAJORITY,
+            "conflicted with concurrent cluster changes five times in a row; try again",
+        )
     }
 
     /// Takes an operation back.
@@ -68,7 +74,10 @@ impl Changes {
                 Err(error) => return Err(self.refused(error)),
             }
         }
-        problem(code::NO_MAJORITY, "other changes were faster five times in a row; try again")
+        problem(
+            code::NO_MAJORITY,
+            "conflicted with concurrent cluster changes five times in a row; try again",
+        )
     }
 
     /// What posting the operation would do.
@@ -123,13 +132,13 @@ impl Changes {
     ) -> Answered<BTreeSet<Partition>> {
         let member = request.node.filter(|node| newest.members.contains_key(node));
         let Some(node) = member else {
-            return problem(code::UNKNOWN_NODE, "the node is no member of this cluster");
+            return problem(code::UNKNOWN_NODE, "the node is not a member of this cluster");
         };
         match driver::report_of(&self.0, node).await {
             Some(report) => Ok(report.lost.into_iter().map(|lost| lost.partition).collect()),
             None => {
-                let what = "the node to rebuild does not say what it lost: it did not answer";
-                let hint = "start it, or post a `replace` if it is gone for good";
+                let what = "the node to rebuild did not respond, so its lost replicas are unknown";
+                let hint = "start it, or submit a `replace` if it is permanently lost";
                 Err(Box::new(Problem::new(code::UNAVAILABLE, what).hint(hint)))
             }
         }
@@ -149,7 +158,7 @@ impl Changes {
             OperationKind::Relocate => {
                 let listed = request.node.and_then(|node| newest.members.get(&node));
                 let Some(present) = listed else {
-                    return problem(code::UNKNOWN_NODE, "the node is no member of this cluster");
+                    return problem(code::UNKNOWN_NODE, "the node is not a member of this cluster");
                 };
                 let says = self.heard_of(request)?.labels;
                 request.relocated(present, &says).map(Some).map_err(Box::new)
@@ -169,10 +178,10 @@ impl Changes {
         if !members.iter().any(|m| Some(m.id) == request.node && keeps(m)) {
             return Ok(());
         }
-        let what =
-            "the node keeps stand-in copies: writes that were counted there in the place of owners";
-        let hint =
-            "start the owners that are down; the copies go back by themselves within seconds";
+        let what = "the node holds fallback replicas: acknowledged writes that have not reached all \
+             their owners";
+        let hint = "start the owners that are down; hinted handoff then delivers the writes within \
+             seconds";
         Err(Box::new(Problem::new(code::KEEPS_COPIES, what).hint(hint)))
     }
 
@@ -180,7 +189,7 @@ impl Changes {
     fn heard_of(&self, request: &OperationRequest) -> Answered<MemberView> {
         let members = self.0.gossip.borrow().members(self.0.now_ms());
         members.into_iter().find(|m| Some(m.id) == request.node).ok_or_else(|| {
-            let problem = Problem::new(code::UNKNOWN_NODE, "gossip has not heard of this node");
+            let problem = Problem::new(code::UNKNOWN_NODE, "gossip has not discovered this node");
             Box::new(problem.hint("start the node with a seed of this cluster first"))
         })
     }

@@ -165,7 +165,7 @@ impl<'a> Calm<'a> {
 }
 
 fn unexpected(reply: &Reply) -> Refusal {
-    Refusal::Unknown(format!("unexpected answer {}", reply.name()))
+    Refusal::Unknown(format!("unexpected response {}", reply.name()))
 }
 
 impl Coordinate {
@@ -178,7 +178,7 @@ impl Coordinate {
         deadline: Instant,
     ) -> Result<Reply, Refusal> {
         let Some(address) = view.reachable(node) else {
-            return Err(Refusal::NotServing("it is down".to_string()));
+            return Err(Refusal::NotServing("the node is down".to_string()));
         };
         let head = (route, view.generation);
         let asked = self.peers.call_stamped(node, address, head, request, deadline);

@@ -376,7 +376,7 @@ async fn synced(durable: Vec<Option<Ticket<Result<(), WriteError>>>>) -> Vec<Tol
         let failed = |why: String| Told::Refused(Refusal::Unknown(why));
         told.push(match ticket {
             Some(ticket) => ticket.await.map_or_else(|e| failed(e.to_string()), |()| Told::Stored),
-            None => failed("it was not written".to_string()),
+            None => failed("the record was not written".to_string()),
         });
     }
     told

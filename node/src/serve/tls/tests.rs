@@ -222,7 +222,10 @@ fn a_start_with_useless_certificates_says_what_helps() {
     let error = |level| opened(dir.path(), level).err().expect("it must be refused").to_string();
     assert!(error(TlsLevel::Prefer).contains("kvasir cert node"));
     write(dir.path(), &node(&ours, "demo"), &[&authority()]);
-    assert!(error(TlsLevel::Prefer).contains("no authority in ca.crt"), "another CA");
+    assert!(
+        error(TlsLevel::Prefer).contains("cannot be verified by any CA in ca.crt"),
+        "another CA"
+    );
     let user = ours.issue(&Holder::user("shop").unwrap(), now(), 9 * DAY).unwrap();
     write(dir.path(), &user, &[&ours]);
     assert!(error(TlsLevel::Require).contains("kvasir:peer:"), "a user's certificate");
@@ -282,7 +285,9 @@ fn a_reload_never_weakens_what_is_in_force() {
     let (ours, stranger) = (authority(), authority());
     let side = side(&ours, "demo", TlsLevel::Prefer);
     let before = side.tls.summary();
-    for (trusted, why) in [(&[&ours][..], "vouches"), (&[&ours, &stranger], "kvasir:peer:")] {
+    for (trusted, why) in
+        [(&[&ours][..], "cannot be verified"), (&[&ours, &stranger], "kvasir:peer:")]
+    {
         write(side.dir.path(), stranger.pem(), trusted);
         assert!(side.tls.look_again(now()).unwrap_err().why.contains(why), "{why}");
         assert_eq!(side.tls.summary(), before);

@@ -1,5 +1,5 @@
-//! The files of the engine behind one blocking seam, so that the same engine runs on a real
-//! directory and on a simulated disk that loses, tears and delays.
+//! The blocking file system abstraction, so the engine runs both on a real directory and on a
+//! simulated disk that loses, tears and delays writes.
 //!
 //! What callers may rely on, and nothing more: appended bytes survive a crash only after
 //! [`AppendFile::sync`]; a created, renamed or removed name survives only after [`Disk::sync_dir`]

@@ -1,4 +1,5 @@
-//! The commit log: every change, in order, before memory.
+//! The commit log (write-ahead log): records every change, in order, before it reaches the
+//! memtable.
 //!
 //! [`Log::append`] frames a record once, under a short lock, straight into the bytes that will be
 //! written: the place of every record (segment and offset) is known before anything is on disk. One

@@ -93,7 +93,7 @@ fn store_anew(disk: &dyn Disk, path: &Path, sound: &[u8]) -> Result<(), IoFailur
     match meta::replace_file(disk, path, sound) {
         // No room for both: a start on a full disk has to make do with a sync.
         Err(failure) if failure.is_full() => {
-            let failed = |error| IoFailure::new(path, "cut the torn end", &error);
+            let failed = |error| IoFailure::new(path, "truncate the torn tail", &error);
             disk.truncate(path, sound.len() as u64).map_err(failed)
         }
         replaced => replaced,
@@ -120,7 +120,7 @@ pub(crate) fn verify(disk: &dyn Disk, dir: &Path, id: u64, length: u64) -> Resul
     let mut at = START;
     while (at as u64) < length {
         let found = record::decode(&bytes, id, at);
-        at += found.ok_or_else(|| damaged(at, "no sound record here"))?.length;
+        at += found.ok_or_else(|| damaged(at, "invalid record"))?.length;
     }
     match at as u64 == length {
         true => Ok(()),
@@ -153,7 +153,7 @@ fn replay_segment(
             }
             START
         }
-        Ok(_) => return Err(damaged(0, "its head has an unknown shape".into())),
+        Ok(_) => return Err(damaged(0, "invalid segment header".into())),
         Err(OpenError::Damaged(_)) if is_last && !Search::new(&bytes, id).proves_head() => {
             all.torn_bytes += bytes.len() as u64;
             let failed = |error| IoFailure::new(&path, "remove a torn segment", &error);
@@ -169,7 +169,7 @@ fn replay_segment(
                 all.torn_bytes += torn as u64;
                 break;
             }
-            return Err(damaged(at, "no sound record here, and it is not the end".into()));
+            return Err(damaged(at, "invalid record before the end of the commit log".into()));
         };
         let sequence = found.record.sequence;
         if sequence <= *seen || gap(sequence, *seen) {
@@ -177,7 +177,7 @@ fn replay_segment(
         }
         if found.synced > at as u64 {
             // No writer of ours: it would vouch for bytes that are not written yet.
-            return Err(damaged(at, "claims that bytes behind it were synced before it".into()));
+            return Err(damaged(at, "the record's synced length exceeds its own offset".into()));
         }
         *seen = sequence;
         if sequence > floor {

@@ -1,11 +1,10 @@
-//! Whether sound records stand behind a bad place, in time that grows with the segment and not with its
-//! square.
+//! Commit log resynchronisation: finds valid records after a corrupted offset, in time linear in
+//! the segment size.
 //!
-//! Any offset may begin a record, and whoever writes values can fill them with what looks like heads of
-//! long records that overlap. Checking each by reading it whole would take days for one segment. So the
-//! checksum of a long candidate is put together from sums over the beginnings of the segment, kept every
-//! few bytes: a CRC is linear, and the sum of a part follows from the sums up to its two ends. Only what
-//! passes is read as a record.
+//! A record may start at any offset, and values can contain what look like headers of long,
+//! overlapping records. Checksumming each in full would take days per segment. CRC is linear, so a
+//! long candidate's checksum is derived from prefix checksums kept every few bytes. Only candidates
+//! that pass are read as records.
 
 use super::record::{self, decode};
 use super::segment::START as HEAD_END;

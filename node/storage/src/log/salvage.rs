@@ -89,7 +89,7 @@ impl Reading<'_> {
             Ok(body) if body.len() == 8 => self.reaches(envelope::u64_at(body, 0)),
             Err(error @ OpenError::NewerVersion { .. }) => return Err(error),
             _ if is_last && !search.proves_head() => {}
-            _ => self.damage(path, 0, "its head is not sound"),
+            _ => self.damage(path, 0, "corrupted segment header"),
         }
         let mut at = START;
         while at < bytes.len() {
@@ -101,7 +101,7 @@ impl Reading<'_> {
             if bytes[at..].iter().all(|byte| *byte == 0) || (is_last && !search.proves_damage(at)) {
                 break;
             }
-            self.damage(path, at, "no sound record here, and it is not the end");
+            self.damage(path, at, "invalid record before the end of the commit log");
             let next = search.next_sound(at + 1);
             let end = next.unwrap_or(bytes.len());
             self.unread += (end - at) as u64;

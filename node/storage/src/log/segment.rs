@@ -77,7 +77,7 @@ impl Segment {
             move |error| IoFailure::new(path, what, &error)
         };
         if self.half_written {
-            self.file.cut(self.length).map_err(failed("cut a failed append"))?;
+            self.file.cut(self.length).map_err(failed("truncate a failed append"))?;
             self.filled = self.length;
         }
         self.half_written = true;
@@ -93,7 +93,7 @@ impl Segment {
         // Zeros that the next few batches use up would double what is written, and spare hardly a sync its wait.
         let is_small = batch.bytes.len() as u64 <= AHEAD_BYTES / 4;
         if sync_follows && is_small && self.length > self.filled && ahead > 0 {
-            match self.file.fill(ahead).map_err(failed("write zeros ahead")) {
+            match self.file.fill(ahead).map_err(failed("preallocate with zeros")) {
                 Err(failure) if failure.is_full() => self.filled = u64::MAX,
                 filled => {
                     filled?;
@@ -113,7 +113,7 @@ impl Segment {
     /// Takes away what lies behind the last record, and syncs. Error: as of [`Segment::sync`], or
     /// nothing was done.
     pub(super) fn close(&mut self) -> Result<(), IoFailure> {
-        let failed = |error| IoFailure::new(&self.path, "cut the end", &error);
+        let failed = |error| IoFailure::new(&self.path, "truncate the segment", &error);
         self.file.cut(self.length).map_err(failed)?;
         (self.filled, self.half_written) = (self.length, false);
         self.sync()

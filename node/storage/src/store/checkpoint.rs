@@ -60,7 +60,8 @@ impl Engine {
         for made in [dir, &tables_dir, &log_dir] {
             let there = disk.list(made).map_err(failed(made, "list"))?;
             if !there.is_empty() {
-                let error = io::Error::new(io::ErrorKind::AlreadyExists, "it holds files already");
+                let error =
+                    io::Error::new(io::ErrorKind::AlreadyExists, "the directory is not empty");
                 return Err(IoFailure::new(made, "make a checkpoint", &error));
             }
         }

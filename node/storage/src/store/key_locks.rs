@@ -1,11 +1,10 @@
-//! Whose turn it is at a key: the per-key lock of updates, which queues work and never a thread.
+//! Per-key update locks, which queue work instead of blocking a thread.
 //!
-//! Whoever finds a key idle and can answer from memory passes: it runs at once under the short lock of
-//! the key's stripe, with nothing allocated and nothing queued. Whoever has to wait (for a reader, for
-//! memory) holds the key's turn; whoever finds a key held leaves the work in its queue, and the holder
-//! runs it next. Invariant: work of one key runs one after the other, in the order it entered. A turn
-//! that is dropped unfinished (its job was thrown away, or it panicked) drops the queue too; the
-//! tickets of that work then say "abandoned".
+//! An update of an idle key that can be served from memory runs immediately under the key's stripe
+//! lock, without allocating. An update that must wait (for a read, for memory) holds the key's
+//! lock, its turn. Later updates are queued, and the holder runs them. Invariant: updates of one
+//! key run serially, in arrival order. If a turn is dropped unfinished (its job was discarded or
+//! panicked), so is its queue, and those tickets report "abandoned".
 
 use crate::key::TableKey;
 use crate::locks::lock;

@@ -1,4 +1,4 @@
-//! The public face of the engine: open, get, update, scan, flush, close.
+//! The engine's public API: open, get, update, scan, flush, close.
 //!
 //! A change takes this way: its key's turn (`turns`), the old value from memory or through a reader
 //! (`read`), the caller's closure, the log buffer, the memtable, the observer (`update`); later the

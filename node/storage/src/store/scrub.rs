@@ -189,7 +189,8 @@ impl Engine {
         if let Err(failure) = written
             && !failure.is_full()
         {
-            self.health.fail(format!("the manifest was damaged and not replaced: {failure}"));
+            self.health
+                .fail(format!("the manifest is corrupted and could not be rewritten: {failure}"));
         }
     }
 

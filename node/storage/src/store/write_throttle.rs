@@ -1,10 +1,9 @@
-//! How many updates are let in while flushes or merges fall behind: a pure function.
+//! Write throttling while flushes or compactions fall behind, as a pure function.
 //!
-//! Without it writers run at full speed until memory or level 0 is full, then stand still for as long as
-//! a whole flush or merge takes. So before that point updates are let in by the work done in the
-//! background: for each piece of it (see `compaction::pace`) so many bytes, fewer the closer the end is.
-//! A delay is thus never a time that somebody has to measure; in simulation it takes the virtual time
-//! that background work takes. Where no background work is under way there is nothing to wait for.
+//! Without it, writers run at full speed until memory or level 0 is full, then stall for a whole
+//! flush or compaction. Instead, each unit of background work (see `compaction::pace`) admits a
+//! number of bytes, fewer as the limit nears. No clock is needed: in simulation the delay is the
+//! virtual time of the background work. Without background work there is no delay.
 
 use crate::disk::PIECE_BYTES;
 

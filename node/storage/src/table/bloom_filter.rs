@@ -1,4 +1,4 @@
-//! The Bloom filter of a table: says "surely absent" without reading a block.
+//! The Bloom filter of an SSTable: rules out absent keys without reading a block.
 //!
 //! A split-block Bloom filter (Putze, Sanders, Singler 2007; the shape Apache Parquet fixed in its
 //! format description): the filter is a row of 32-byte blocks; a key's 64-bit hash picks one block with

@@ -16,8 +16,8 @@ pub enum TableError {
     Damaged(#[from] Damage),
     /// Written by a newer version. Nothing was changed; start that version.
     #[error(
-        "{path} is a table of format version {found}, this program knows up to {known}: start a newer \
-         version",
+        "{path} is an SSTable of format version {found}, but this binary supports up to {known}: \
+         start a newer version",
         path = .path.display()
     )]
     NewerVersion {
@@ -30,10 +30,10 @@ pub enum TableError {
     },
     /// Entries were added out of order, or none was added: a defect of the caller. The file is
     /// worthless.
-    #[error("defect: a table needs at least one entry, in strictly ascending order")]
+    #[error("internal error: an SSTable needs at least one entry, in strictly ascending order")]
     Unsorted,
     /// One entry is larger than a block can be. The file is worthless; no retry helps.
-    #[error("an entry of {bytes} bytes is more than the {limit} that a block can hold")]
+    #[error("an entry of {bytes} bytes exceeds the block size limit of {limit}")]
     TooLarge {
         /// Bytes of the entry.
         bytes: u64,
@@ -42,10 +42,10 @@ pub enum TableError {
     },
     /// Only the device has what is needed, and the caller may not wait for it. Nothing changed; ask again
     /// where waiting is allowed.
-    #[error("only the disk knows, and this caller does not wait for it")]
+    #[error("the lookup needs a disk read, but the caller cannot block")]
     NeedsDisk,
     /// The caller's pace hook ended a long run (scrub or compaction). Nothing was lost; start it again.
-    #[error("stopped before the end")]
+    #[error("interrupted before completion")]
     Stopped,
 }
 

@@ -163,7 +163,7 @@ impl Table {
         if handle.end().is_some_and(|end| end <= self.properties_at.offset) {
             return Ok(());
         }
-        Err(self.damage(handle.offset, "the index names a place outside the file".into()).into())
+        Err(self.damage(handle.offset, "the index points outside the file".into()).into())
     }
 
     pub(super) fn read(&self, offset: u64, buffer: &mut [u8]) -> Result<(), TableError> {
@@ -174,7 +174,7 @@ impl Table {
 
     pub(super) fn malformed(&self, at: Handle) -> TableError {
         self.context.counters.count_damage();
-        self.damage(at.offset, "block does not follow the format".into()).into()
+        self.damage(at.offset, "malformed block".into()).into()
     }
 
     pub(super) fn damage(&self, offset: u64, detail: String) -> Damage {

@@ -4,7 +4,7 @@
 //! very end, leads to the properties block, which leads to everything else. Versions are judged before
 //! checksums, from places that no later version may move: a newer file is named as newer, not as
 //! damaged. Properties are tagged; a reader must refuse an unknown tag below 128 and may skip one from
-//! 128 on, so later versions can add facts. Layout: `docs/internals/storage-format.md`, "Table file".
+//! 128 on, so later versions can add facts. Layout: `docs/internals/storage-format.md`, "SSTable".
 
 use super::frame::{Handle, placed_crc};
 use super::{TableId, TableMeta, varint};
@@ -50,7 +50,7 @@ pub(crate) fn header(id: TableId) -> [u8; HEADER_BYTES] {
 /// Checks a header against the id that the file should have.
 pub(crate) fn check_header(bytes: &[u8; HEADER_BYTES], id: TableId) -> Result<(), BadEnd> {
     if bytes[..8] != MAGIC {
-        return Err(BadEnd::Damaged("does not begin like a table"));
+        return Err(BadEnd::Damaged("not an SSTable: wrong magic number"));
     }
     let sound = placed_crc(&[&bytes[..20]], TableId(u64_at(bytes, 12)), 0) == u32_at(bytes, 20);
     if u32_at(bytes, 8) > VERSION && sound {
@@ -60,7 +60,7 @@ pub(crate) fn check_header(bytes: &[u8; HEADER_BYTES], id: TableId) -> Result<()
         return Err(BadEnd::Damaged("header checksum does not match"));
     }
     if u64_at(bytes, 12) != id.0 {
-        return Err(BadEnd::Damaged("is another table than its name says"));
+        return Err(BadEnd::Damaged("the SSTable number does not match the file name"));
     }
     Ok(())
 }
@@ -84,7 +84,7 @@ pub(crate) fn check_trailer(
     offset: u64,
 ) -> Result<Handle, BadEnd> {
     if bytes[20..] != MAGIC {
-        return Err(BadEnd::Damaged("does not end like a table; it was cut"));
+        return Err(BadEnd::Damaged("the SSTable trailer is missing; the file was truncated"));
     }
     if placed_crc(&[&bytes[..12], &bytes[16..]], id, offset) != u32_at(bytes, 12) {
         return Err(BadEnd::Damaged("trailer checksum does not match"));
@@ -92,7 +92,7 @@ pub(crate) fn check_trailer(
     let handle = Handle { offset: u64_at(bytes, 0), len: u32_at(bytes, 8) };
     // The properties are the last block: nothing may lie between them and the trailer.
     if handle.offset < HEADER_BYTES as u64 || handle.end() != Some(offset) {
-        return Err(BadEnd::Damaged("trailer names a place outside the file"));
+        return Err(BadEnd::Damaged("the trailer points outside the file"));
     }
     Ok(handle)
 }
@@ -188,11 +188,11 @@ impl Properties {
             at += 1;
             let body = varint::get_len(content, &mut at)
                 .and_then(|len| content.get(at..at.checked_add(len)?))
-                .ok_or("properties end early")?;
+                .ok_or("properties are truncated")?;
             at += body.len();
             match fields.get_mut(usize::from(tag)) {
                 Some(field) if (tag::ENTRIES..=tag::FILE_CRC).contains(&tag) => *field = Some(body),
-                Some(_) => return Err(format!("property {tag} is unknown and must be understood")),
+                Some(_) => return Err(format!("required property {tag} is unknown")),
                 None => {}
             }
         }
@@ -200,7 +200,7 @@ impl Properties {
         let all = |tag: u8, count: usize| -> Result<[u64; 3], String> {
             let (body, mut at, mut out) = (field(tag)?, 0, [0; 3]);
             for slot in out.iter_mut().take(count) {
-                *slot = varint::get(body, &mut at).ok_or(format!("property {tag} ends early"))?;
+                *slot = varint::get(body, &mut at).ok_or(format!("property {tag} is truncated"))?;
             }
             if at == body.len() { Ok(out) } else { Err(format!("property {tag} is too long")) }
         };
@@ -208,7 +208,7 @@ impl Properties {
         let ([kind, filter_offset, filter_blocks], index) =
             (all(tag::FILTER, 3)?, all(tag::INDEX, 2)?);
         if kind != u64::from(super::bloom_filter::KIND_SPLIT_BLOCK) || filter_blocks == 0 {
-            return Err(format!("filter kind {kind} is unknown"));
+            return Err(format!("Bloom filter kind {kind} is unknown"));
         }
         let top = all(tag::TOP, 2)?;
         let crc =

@@ -42,7 +42,7 @@ impl Kind {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Kind::Data => "data block",
-            Kind::Filter => "filter page",
+            Kind::Filter => "Bloom filter page",
             Kind::Index => "index partition",
             Kind::Top => "top index",
             Kind::Properties => "properties block",
@@ -101,7 +101,7 @@ impl Unsealed {
         match self {
             Unsealed::Short => "too short".into(),
             Unsealed::Checksum => "checksum does not match".into(),
-            Unsealed::Kind => "a block of another kind lies here".into(),
+            Unsealed::Kind => "unexpected block kind".into(),
             Unsealed::Codec(codec) => format!("unknown codec {codec}"),
             Unsealed::Packed => "cannot be decompressed".into(),
         }

@@ -1,4 +1,4 @@
-//! Walking the index of a table: the places of its data blocks, in order.
+//! A cursor over an SSTable's index: yields the locations of its data blocks in order.
 //!
 //! From the resident index where there is one, else from the stored partitions, one at a time.
 

@@ -1,4 +1,4 @@
-//! Tables: immutable sorted files of entries, the resting place of data.
+//! SSTables: the immutable sorted files of the LSM tree.
 //!
 //! An entry is (encoded [`TableKey`](crate::TableKey), sequence number, value or erase mark); a table
 //! holds them by key ascending and, under one key, newest first. Because keys begin with the ring hash,

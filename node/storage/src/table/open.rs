@@ -1,8 +1,8 @@
 //! Opening a table: from a file to what lookups need.
 //!
 //! Opening needs the header, trailer, properties and top index to be sound. A damaged index partition
-//! or filter page does not keep a table from opening: the one fails only the lookups that need it (rule
-//! R7), the other none.
+//! or filter page does not keep a table from opening: the one fails only the lookups that need it,
+//! the other none.
 
 use super::block::{BadBlock, Block, BlockCursor, head_of};
 use super::bloom_filter::{self, ResidentFilter};
@@ -30,7 +30,9 @@ impl Table {
         let io = |error| IoFailure::new(path, "read", &error);
         let ends = (HEADER_BYTES + TRAILER_BYTES) as u64;
         if file.len() < ends {
-            return Err(damage(0, format!("{} bytes are too few for a table", file.len())).into());
+            return Err(
+                damage(0, format!("too short for an SSTable ({} bytes)", file.len())).into()
+            );
         }
         let end = |bad: BadEnd, offset: u64| match bad {
             BadEnd::Damaged(why) => TableError::Damaged(damage(offset, why.into())),

@@ -100,7 +100,7 @@ impl Scrub<'_> {
     /// Reads the next piece of the file; notes a gap or overlap.
     fn raw(&mut self, handle: Handle) -> Result<Bytes, TableError> {
         if handle.offset != self.at {
-            self.note(handle.offset, "block does not follow the one before");
+            self.note(handle.offset, "block is not contiguous with the previous one");
         }
         let mut stored = vec![0; handle.len as usize];
         self.table.read(handle.offset, &mut stored)?;
@@ -138,7 +138,7 @@ impl Scrub<'_> {
         let top_at = table.properties.top;
         let mut partitions = Vec::new();
         if !table.top.is_sound() {
-            self.note(top_at.offset, "block does not follow the format");
+            self.note(top_at.offset, "malformed block");
         }
         let Ok(mut upper) = BlockCursor::first(table.top.clone()) else {
             self.lose(top_at, table.properties.meta.last.clone());
@@ -223,14 +223,14 @@ impl Scrub<'_> {
             self.note(at.offset, "an entry lies outside the range of its block");
         }
         if !(meta.min_seq..=meta.max_seq).contains(&cursor.seq()) {
-            self.note(at.offset, "a sequence number lies outside the range of the table");
+            self.note(at.offset, "a sequence number lies outside the range of the SSTable");
         }
         let hash = bloom_filter::filter_hash(key);
         let block = bloom_filter::block_of(hash, self.table.properties.filter_blocks);
         if let Some(Some(page)) = self.pages.get((block / PAGE_BLOCKS) as usize) {
             let start = (block % PAGE_BLOCKS) as usize * bloom_filter::BLOCK_BYTES;
             if !page.get(start..).is_some_and(|rest| bloom_filter::may_hold(rest, hash)) {
-                self.note(at.offset, "the filter excludes a key that is there");
+                self.note(at.offset, "the Bloom filter excludes a stored key");
             }
         }
         self.report.entries += 1;
@@ -239,7 +239,7 @@ impl Scrub<'_> {
     }
 
     fn lose(&mut self, at: Handle, end: Bytes) {
-        self.note(at.offset, "block does not follow the format");
+        self.note(at.offset, "malformed block");
         self.lost_to(end);
     }
 
@@ -261,7 +261,7 @@ impl Scrub<'_> {
         let mut trailer = [0; TRAILER_BYTES];
         table.read(trailer_at, &mut trailer)?;
         if footer::check_trailer(&trailer, table.id(), trailer_at) != Ok(at) {
-            self.note(trailer_at, "trailer is not as it was");
+            self.note(trailer_at, "the trailer changed after the file was opened");
         }
         self.report.bytes += u64::from(at.len) + TRAILER_BYTES as u64;
         Ok(())

@@ -1,4 +1,4 @@
-//! One Bloom filter over the keys of several tables, in memory only.
+//! An in-memory Bloom filter shared by several level 0 SSTables.
 //!
 //! The tables of level 0 overlap, so a lookup asks the filter of each, and waits for the slowest of as many cache lines.
 //! Tables that are flushed one after the other therefore also put their keys into a filter that they share: one line

@@ -1,4 +1,4 @@
-//! Looking one key up in a block that is not kept.
+//! Point lookups that bypass the block cache.
 //!
 //! Most blocks that a lookup misses in a full cache are not asked for again before they would be evicted. Keeping one
 //! means writing it to memory that the processor has not seen for long, and evicting another: that costs about as much

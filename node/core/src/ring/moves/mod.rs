@@ -1,4 +1,4 @@
-//! How one slot of a partition passes from one holder to another while writes and reads go on.
+//! Online partition moves: transfers a slot to another node while reads and writes continue.
 //!
 //! A slot stands in one of five places ([`Place`]); seven arrows lead from one to the next
 //! ([`Arrow`]), each by a child document, so that each has a version of its own. One slot of a

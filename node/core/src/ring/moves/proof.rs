@@ -56,13 +56,13 @@ pub enum Scope<D> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Missing<N: std::fmt::Debug, D: std::fmt::Debug> {
     /// No arrow leads from the place before to the place after.
-    #[error("no arrow leads there")]
+    #[error("no such state transition")]
     NoArrow,
     /// Another slot of the partition moves: one at a time.
-    #[error("another slot of the partition moves")]
+    #[error("another slot of the partition is moving")]
     OtherSlotMoves,
     /// The new holder is named by another slot already.
-    #[error("the new holder {0:?} holds another slot of the partition")]
+    #[error("the new owner {0:?} already holds another slot of the partition")]
     HoldsAnother(N),
     /// The new holder has not shown that it holds the snapshot.
     #[error("{to:?} has not installed a snapshot of {from:?} fenced at {at}")]

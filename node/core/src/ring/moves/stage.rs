@@ -1,4 +1,5 @@
-//! Where a slot stands, who counts there, and which arrows lead on.
+//! The state machine of a moving slot: its stages, which node counts in each, and the transitions
+//! (arrows).
 
 use serde::{Deserialize, Serialize};
 

@@ -36,8 +36,8 @@ pub enum Goal {
 pub enum PlanRefused {
     /// Copies of one partition must lie on distinct machines.
     #[error(
-        "data center {datacenter} would have {machines} machines with weight, but {copies} copies \
-         need {copies} distinct machines (it has {before} today)"
+        "data center {datacenter} would have {machines} machines with non-zero weight, but \
+         {copies} replicas need {copies} distinct machines (it has {before} now)"
     )]
     TooFewMachines {
         /// Where.
@@ -50,14 +50,15 @@ pub enum PlanRefused {
         copies: u32,
     },
     /// A node that is no member can neither leave nor be drained, replaced or weighed.
-    #[error("node {0} is no member")]
+    #[error("node {0} is not a member")]
     NotAMember(NodeId),
     /// A joining node is a member already, in another place or with another weight.
-    #[error("node {0} is a member already, with another place or weight")]
+    #[error("node {0} is already a member, with a different location or weight")]
     MemberExists(NodeId),
     /// No copies are kept in the data center of a joining node.
     #[error(
-        "no copies are kept in data center {datacenter}, so that node {node} would own nothing"
+        "data center {datacenter} has no replication factor, so node {node} would own no \
+         partitions"
     )]
     NoReplication {
         node: NodeId,
@@ -66,7 +67,8 @@ pub enum PlanRefused {
     },
     /// A node would take the place of one in another data center, or of itself.
     #[error(
-        "node {by} cannot take the place of node {dead}: it is the same, or in another data center"
+        "node {by} cannot replace node {dead}: the replacement must be a different node in the \
+         same data center"
     )]
     NoSubstitute {
         /// Whose place.
@@ -76,14 +78,14 @@ pub enum PlanRefused {
     },
     /// The table lacks a slot, or names an owner that is no member of the slot's data center, or
     /// one owner twice.
-    #[error("partition {partition} of the present table is no sound entry")]
+    #[error("partition {partition} has an invalid entry in the current partition table")]
     BrokenTable {
         /// The first such partition.
         partition: u32,
     },
     /// The rules leave no table. A defect of the planner: shares are chosen so that some table has
     /// them.
-    #[error("no table of data center {datacenter} keeps the rules")]
+    #[error("no layout of data center {datacenter} satisfies the placement rules")]
     NoTable {
         /// Where.
         datacenter: String,

@@ -304,7 +304,7 @@ fn copies_may_go_on_sharing_a_machine_once_they_do() {
     // But no cluster begins so.
     let mut first = Document::clone(&first);
     first.members.values_mut().for_each(|member| member.machine = "one".into());
-    assert!(first.validate().unwrap_err().to_string().contains("two copies on one machine"));
+    assert!(first.validate().unwrap_err().to_string().contains("two replicas on one machine"));
 }
 
 #[test]

@@ -174,15 +174,15 @@ fn refusals_say_what_is_wrong() {
     let unknown = edited(0, 7).unwrap_err();
     assert_eq!(
         unknown.to_string(),
-        "stored record has version 7, but only version 1 is known here"
+        "stored record has version 7, but this node supports only version 1"
     );
     let unknown = edited(2, 4).unwrap_err();
     assert_eq!(unknown, CodecError::UnknownVersion { what: "set", found: 4, known: 3 });
-    let unneeded = "a set is written in a version that it does not need";
+    let unneeded = "a record uses a newer format version than it needs";
     assert_eq!(edited(2, 2), Err(CodecError::NotCanonical(unneeded)));
     assert_eq!(edited(1, 2), Err(CodecError::NotCanonical("a record has unknown flags")));
-    assert_eq!(edited(3, 100), Err(CodecError::Truncated("the vector")));
-    assert_eq!(edited(3, 0), Err(CodecError::NotCanonical("bytes follow the end")));
+    assert_eq!(edited(3, 100), Err(CodecError::Truncated("the version vector")));
+    assert_eq!(edited(3, 0), Err(CodecError::NotCanonical("trailing bytes")));
     assert_eq!(
         Record::decode(&[]),
         Err(CodecError::Truncated("stored record")),

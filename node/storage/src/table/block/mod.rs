@@ -1,4 +1,5 @@
-//! Blocks of sorted entries: searching one without decoding it; `build` writes one, `walk` walks one.
+//! SSTable blocks: sorted entries, searched without decoding the block. `build` writes one, `walk`
+//! iterates over one.
 //!
 //! An entry is (key, sequence number, value or erase mark), ordered by key ascending and, under one
 //! key, by sequence number descending, so that the newest comes first. Keys are stored whole: they begin

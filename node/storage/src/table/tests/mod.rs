@@ -329,7 +329,7 @@ fn another_table_under_this_name_is_refused() {
     write(&disk, &plain(10, 5), small());
     let opened = Table::open(TableId(8), path, disk.open_read(path).unwrap(), &contexts()[0]);
     let Err(TableError::Damaged(damage)) = opened else { panic!("opened") };
-    assert!(damage.detail.contains("another table"), "{damage}");
+    assert!(damage.detail.contains("does not match the file name"), "{damage}");
 }
 
 #[test]

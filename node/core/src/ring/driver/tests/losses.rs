@@ -199,7 +199,10 @@ fn what_nobody_can_make_anew_any_more_fails_and_says_so() {
                 false => Shows::Up(document.epoch),
             };
             let why = why(&document, &document.operations["runs"], shows).expect("it waits");
-            assert!(why.contains(&node(1).to_string()) && why.contains("too few copies"), "{why}");
+            assert!(
+                why.contains(&node(1).to_string()) && why.contains("surviving replica"),
+                "{why}"
+            );
             continue;
         }
         let left = document.table.iter().filter(both).count();
@@ -209,7 +212,7 @@ fn what_nobody_can_make_anew_any_more_fails_and_says_so() {
             let failed = matches!(record.state, OperationState::Failed(_));
             assert_eq!((failed, record.is_running()), (owns, false), "{id}: {:?}", record.state);
             let why = crate::ring::ending::why_failed(record);
-            assert_eq!(why.is_some_and(|why| why.contains("still holds copies")), failed);
+            assert_eq!(why.is_some_and(|why| why.contains("still holds replicas")), failed);
         }
         seen += left;
         // Nothing could be done by asking at once for the same again: that is refused.

@@ -49,7 +49,7 @@ fn taken_back_after(begun: &Sealed, away: &[NodeId], epochs: usize) -> Option<(u
     }
     let refused = cancel(&document, "op");
     assert_eq!(refused, Err(OperationRefused::NotRunning("op".into())));
-    assert!(refused.unwrap_err().to_string().contains("op does not run"), "with the reason");
+    assert!(refused.unwrap_err().to_string().contains("op is not running"), "with the reason");
     Some(counts)
 }
 

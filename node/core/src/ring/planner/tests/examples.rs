@@ -129,7 +129,7 @@ fn what_cannot_be_is_refused_with_its_reason() {
     assert_eq!(plan(&cluster, &Goal::Weigh([(id(0), 0)].into())), few(2, 3, 3));
     let refused = plan(&cluster, &leave([2])).unwrap_err();
     assert_eq!(refused.code(), "too_few_machines");
-    assert!(refused.to_string().contains("2 machines") && refused.to_string().contains("3 today"));
+    assert!(refused.to_string().contains("2 machines") && refused.to_string().contains("3 now"));
 
     let stranger = Err(PlanRefused::NotAMember(id(8)));
     assert_eq!(plan(&cluster, &leave([1, 8])), stranger);
