@@ -5,8 +5,8 @@
 
 /// Blocks that call one of these need Kubernetes or a container runtime.
 const KUBERNETES: [&str; 4] = ["kubectl", "helm", "kind", "docker"];
-/// Comments that exempt the block below them.
-const EXEMPT: [&str; 2] = ["<!-- not run: ", "<!-- run by: "];
+/// A comment above a block that another test runs.
+const RUN_BY: &str = "<!-- run by: ";
 
 /// One code block.
 pub struct Example {
@@ -28,7 +28,7 @@ pub fn examples(page: &str) -> Vec<Example> {
     let parts: Vec<&str> = page.split("```").collect();
     let blocks = parts.chunks_exact(2).filter_map(|pair| {
         let above = pair[0].trim_end().lines().last().unwrap_or_default();
-        (!EXEMPT.iter().any(|mark| above.trim_start().starts_with(mark))).then_some(pair[1])
+        (!above.starts_with(RUN_BY)).then_some(pair[1])
     });
     let is_local = |example: &Example| !KUBERNETES.iter().any(|program| example.calls(program));
     blocks.filter_map(example).filter(is_local).collect()

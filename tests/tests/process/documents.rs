@@ -233,7 +233,7 @@ fn a_node_put_back_to_an_older_document_learns_the_newer() {
         // It earns its votes back, for which both others must answer. From then on it votes: with
         // another member down it is needed for the majority.
         let until = Instant::now() + PATIENCE;
-        while !cluster.log(2).contains("votes are recovered") {
+        while !cluster.log(2).contains("consensus votes recovered") {
             assert!(Instant::now() < until, "votes are not recovered:\n{}", cluster.log(2));
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

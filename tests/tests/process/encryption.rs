@@ -153,7 +153,7 @@ fn each_file_that_cannot_be_used_is_reported_and_the_last_certificates_stay() {
                 std::fs::write(folder.join(name), sound).expect("a file");
             }
             let until = Instant::now() + PATIENCE;
-            let tells = |line: &str| line.contains("stay in force") && line.contains(name);
+            let tells = |line: &str| line.contains("keeping the previous") && line.contains(name);
             while !cluster.log(0).lines().any(tells) {
                 assert!(Instant::now() < until, "nothing of {name} in {}", cluster.log(0));
                 tokio::time::sleep(Duration::from_millis(100)).await;

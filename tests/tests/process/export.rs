@@ -231,7 +231,7 @@ fn an_export_imports_to_the_same_while_a_node_and_the_export_are_killed() {
             export_peak >> 20,
             node_peak >> 20
         );
-        assert!(said.contains("of earlier runs") && !state.exists(), "{said}");
+        assert!(said.contains("in earlier runs") && !state.exists(), "{said}");
         assert!(node_peak < NODE_MAX, "a node took {} MiB", node_peak >> 20);
         check(&lines(Path::new(out)), count);
         cluster.restart(2).await;

@@ -125,7 +125,7 @@ fn a_blank_node_forms_nothing_beside_a_cluster_that_it_hears_of() {
         })
         .await;
         assert!(refused["hint"].is_string(), "{refused}");
-        let warned = cluster.log(3).matches("a cluster document was not taken").count();
+        let warned = cluster.log(3).matches("rejected a cluster document").count();
         assert!(warned <= 1, "fetched again and again: {warned} times");
     });
 }
@@ -150,7 +150,7 @@ fn a_node_that_is_told_to_stop_is_first_not_ready_and_then_gone() {
             assert_eq!(cluster.ask(0, put.clone()).await.expect("an answer").status, 204);
         }
         assert_eq!(cluster.wait(0), Some(0), "{}", cluster.log(0));
-        assert!(cluster.log(0).contains("stopped in good order"), "{}", cluster.log(0));
+        assert!(cluster.log(0).contains("stopped cleanly"), "{}", cluster.log(0));
         let lines = cluster.log(0);
         for line in lines.lines() {
             let parsed: Result<Value, _> = serde_json::from_str(line);
@@ -186,10 +186,8 @@ fn a_token_that_changes_on_disk_is_in_force_without_a_restart() {
         until("the second token", async || (read(Some("second")).await == 200).then_some(())).await;
         assert_eq!(read(Some("first")).await, 403);
         std::fs::remove_file(&file).expect("removed");
-        until("a warning", async || {
-            cluster.log(0).contains("the last admin token stays in force").then_some(())
-        })
-        .await;
+        until("a warning", async || cluster.log(0).contains("keeping the previous").then_some(()))
+            .await;
         assert_eq!((read(Some("second")).await, read(Some("")).await), (200, 403));
         std::fs::write(&file, " \n").expect("written");
         until("the end of the token", async || (read(Some("second")).await == 403).then_some(()))

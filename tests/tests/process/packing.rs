@@ -132,6 +132,6 @@ fn a_node_with_packed_connections_stops_in_good_order() {
         let ended = tokio::time::timeout(PATIENCE, tasks.join_all()).await;
         assert!(ended.is_ok(), "clients are still served: {}", cluster.log(0));
         assert_eq!(cluster.wait(0), Some(0), "{}", cluster.log(0));
-        assert!(cluster.log(0).contains("stopped in good order"), "{}", cluster.log(0));
+        assert!(cluster.log(0).contains("stopped cleanly"), "{}", cluster.log(0));
     });
 }

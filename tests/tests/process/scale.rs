@@ -192,7 +192,7 @@ fn a_node_killed_for_good_is_replaced_and_its_disk_is_refused_later() {
                 if ready.text().contains("no member") {
                     return;
                 }
-                assert!(ready.text().contains("asking where"), "{}", ready.text());
+                assert!(ready.text().contains("discovering the other members"), "{}", ready.text());
                 sleep(Duration::from_millis(100)).await;
             }
         };

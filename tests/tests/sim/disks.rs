@@ -184,7 +184,7 @@ fn a_disk_that_hangs_makes_its_node_not_ready_until_it_answers_again() {
         assert_eq!(probe("/readyz").await.0, 200, "a disk may be slow");
         tokio::time::sleep(Duration::from_secs(10)).await;
         let (status, text) = probe("/readyz").await;
-        assert!(status == 503 && text.contains("has not answered a write for 1"), "{text}");
+        assert!(status == 503 && text.contains("a disk write has been pending for 1"), "{text}");
         assert_eq!(probe("/livez").await.0, 200, "a new process would hang on the same disk");
         assert!(put(&http, &servers[2], "k2", "v".to_string()).await);
         sim.disk(0).set_latency_ms(Lane::Sync, 0);

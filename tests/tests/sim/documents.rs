@@ -68,7 +68,7 @@ fn a_volume_put_back_learns_the_newer_document_and_serves_nothing() {
         assert_eq!(epoch(&sim, 1).await, 2, "the newer document is learnt");
         let ready = sim.admin(1, Method::GET, "/readyz", None).await.expect("an answer");
         assert_eq!(ready.status, 503, "{}", ready.text());
-        assert!(ready.text().contains("put back"), "{}", ready.text());
+        assert!(ready.text().contains("rolled back"), "{}", ready.text());
         let http = sim.client(Duration::from_secs(10));
         let read = http
             .ask("n1:8098", Ask::new(Method::GET, "/v1/kv/b/k?r=one"))

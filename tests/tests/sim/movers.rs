@@ -282,7 +282,7 @@ async fn taken_back(sim: &Sim, id: &str, at: At) {
     let (status, refused) = sim.take_back(0, id).await;
     assert_eq!((status, &refused["code"]), (409, &json!("not_cancellable")), "{refused}");
     let detail = refused["detail"].as_str().expect("a reason");
-    assert!(detail.contains(id) && detail.contains("does not run"), "{detail}");
+    assert!(detail.contains(id) && detail.contains("is not running"), "{detail}");
 }
 
 #[test]

@@ -300,7 +300,7 @@ fn a_node_that_died_is_replaced_and_its_old_disk_is_refused() {
         sleep(Duration::from_secs(10)).await;
         let ready = sim.admin(2, Method::GET, "/readyz", None).await.expect("an answer");
         assert_eq!(ready.status, 503, "a retired node serves: {}", ready.text());
-        assert!(ready.text().contains("is no member as of epoch"), "{}", ready.text());
+        assert!(ready.text().contains("is not a member as of epoch"), "{}", ready.text());
         let history = history(&sim, &plan, sessions, &recorder).await;
         // Full redundancy again: three living owners of everything, and they hold the same.
         let (document, mut nodes) = (sim.settled(&[0, 1, 3]).await, Vec::new());

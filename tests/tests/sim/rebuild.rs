@@ -246,7 +246,7 @@ fn a_volume_that_was_put_back_is_made_anew() {
         stage.sim.start(HURT);
         let copies = stage.rebuilt(node, "rebuild-").await;
         assert_eq!(copies, owned(&stage.sim, node).await);
-        stage.judged("put back").await;
+        stage.judged("rolled back").await;
     });
 }
 

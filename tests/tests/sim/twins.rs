@@ -114,7 +114,7 @@ fn of_two_processes_on_copies_of_one_volume_none_does_harm() {
         let [first, copy] = [readiness(&sim, FIRST).await, readiness(&sim, COPY).await];
         // The copy is the younger process, so the others listen to it; of an older state, it was rebuilt.
         assert_eq!((first.0, copy.0), (503, 200), "{first:?} {copy:?}");
-        assert!(first.1.contains("copy of this volume"), "{first:?}");
+        assert!(first.1.contains("clone of this volume"), "{first:?}");
         let refused = refused(&sim).await;
         println!("{refused} data connections refused; the copy: {}", copy.1.trim());
         assert!(refused > 0.0);

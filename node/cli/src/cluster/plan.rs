@@ -318,7 +318,7 @@ before                                2  m1, m2       4/0";
             "nodes": [{"node": node(3), "partitionsBefore": 12, "partitionsAfter": 12,
                        "inBytes": 1_048_576, "outBytes": 0}],
             "risk": {"level": "reduced",
-                     "reasons": ["1 partitions have one copy less until they are over"]},
+                     "reasons": ["1 partitions have one replica fewer until they are rebuilt"]},
         }))
         .unwrap();
         let text = draw(&rebuild, &[(node(3), "m3".to_owned())].into(), 50);
@@ -332,7 +332,7 @@ NODE      MACHINE  REPLICAS  AFTERWARDS       IN  OUT
 03030303  m3             12          12  1.0 MiB  0 B
 
 risk: reduced, some partitions have fewer replicas or failure domains than desired
-  1 partitions have one copy less until they are over";
+  1 partitions have one replica fewer until they are rebuilt";
         assert_eq!(text, expected);
     }
 

@@ -215,7 +215,8 @@ mod tests {
         };
         let text = draw(&shown(&answer).unwrap());
         assert!(text.contains("a      leave 03030303  failed  3 of 4  1.0 KiB     2-6"), "{text}");
-        let why = "a failed: node 03030303-0303-0303-0303-030303030303 still holds copies: 1 of 4";
+        let why =
+            "a failed: node 03030303-0303-0303-0303-030303030303 still holds replicas: 1 of 4";
         assert!(text.contains(why), "{text}");
     }
 

@@ -350,7 +350,7 @@ mod tests {
 
     #[test]
     fn a_problem_carries_everything() {
-        let problem = Problem::new(Code::QuorumNotReached, "1 of 2 required replicas answered")
+        let problem = Problem::new(Code::QuorumNotReached, "1 of 2 required replicas responded")
             .with("acks", 1)
             .with("may_be_stored", true)
             .retry_after_ms(1_001)

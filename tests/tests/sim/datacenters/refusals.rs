@@ -22,8 +22,8 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
             (json!({ "dc1": 2, "dc2": 1, "dc3": 1 }), "data center dc3 has 0 machines"),
             (json!({ "dc1": 2 }), "is in data center dc2"),
             (json!({ "dc1": 3, "dc2": 1 }), "data center dc1 has 2 machines"),
-            (json!({ "dc1": 2, "dc2": 0 }), "asks for 0 copies in data center dc2"),
-            (json!({ "dc1": 2, "dc2": u32::MAX }), "copies in data center dc2"),
+            (json!({ "dc1": 2, "dc2": 0 }), "requests 0 replicas in data center dc2"),
+            (json!({ "dc1": 2, "dc2": u32::MAX }), "replicas in data center dc2"),
             (json!({}), "names 0 data centers"),
         ] {
             let body = json!({ "clusterName": "sim", "replication": replication, "nodes": nodes });
@@ -80,11 +80,7 @@ fn a_node_outside_of_all_data_centers_with_copies_serves_no_local_level() {
         let refused = sim.admin(0, Method::POST, "/v1/operations", Some(body)).await;
         let refused = refused.expect("an answer");
         assert_eq!(refused.status, 400, "{}", refused.text());
-        assert!(
-            refused.text().contains("no copies are kept in data center far"),
-            "{}",
-            refused.text()
-        );
+        assert!(refused.text().contains("far has no replication factor"), "{}", refused.text());
         let body = json!({ "id": "k", "kind": "join", "node": node, "rebalance": false });
         let taken = sim.admin(0, Method::POST, "/v1/operations", Some(body)).await;
         let taken = taken.expect("an answer");

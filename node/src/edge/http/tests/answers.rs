@@ -389,8 +389,7 @@ fn the_data_center_that_is_short_is_named() {
         assert_eq!((reply.status, reply.code().as_str()), (503, "quorum_not_reached"));
         let body = reply.json();
         assert_eq!(body["data_centers"], serde_json::json!(["east", "west"]));
-        let detail =
-            "3 of 6 required replicas answered; data center east: 1 of 2; data center west: 1 of 2";
+        let detail = "3 of 6 required replicas responded; data center east: 1 of 2; data center west: 1 of 2";
         assert_eq!(body["detail"], detail);
     });
 }
