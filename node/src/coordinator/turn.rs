@@ -3,6 +3,8 @@
 //! The first of a kind begins a batch, and has it worked on after every request that has arrived by now: so a batch is large
 //! when there is much to do, and nobody waits for one when there is not. Where several came, more are likely to lie in
 //! the sockets by the time that those were read: they are taken along, without a wait for any that is not there yet.
+//!
+//! A batch does not wait for the previous one to complete: that cost 2 to 4% more CPU time.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};

@@ -4,6 +4,10 @@
 //! Rules for an implementation: a job runs exactly once or is dropped; jobs of [`Lane::Sync`],
 //! [`Lane::Flush`], [`Lane::Compact`], [`Lane::Meta`] and [`Lane::Idle`] run one at a time per lane, in the order
 //! submitted; jobs of [`Lane::Read`] may run in parallel. `submit` never runs the job itself.
+//!
+//! Threads keep the default scheduling: `SCHED_BATCH` on the sync thread saved CPU time but quadrupled write
+//! latency beside busy processes. Raising `nice` for flushes and compactions improved p99, but busy workers could
+//! then starve compaction.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};

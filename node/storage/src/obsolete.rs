@@ -4,6 +4,9 @@
 //! and a virtual machine that reports free memory to its host may stall its disk meanwhile: syncs of the log wait behind both.
 //! So they lose their names at once, and then a piece for each piece that flushes and merges write, which takes over its memory;
 //! besides that a piece every [`INTERVAL_MS`]. What has no name is freed when the process ends, however it ends.
+//!
+//! Freeing at a fixed high rate (45 MiB/s) was rejected: it only replaced a few long stalls with one of about 50
+//! ms every two seconds.
 
 use crate::disk::{Disk, PIECE_BYTES, Unlinked};
 use crate::locks::lock;

@@ -10,6 +10,9 @@
 //! ```
 //! The context is laid out as in [`super::codec`]; in version 2, where it misses increments, as the rows in
 //! [`super::table`].
+//!
+//! SHA-256 comes from `sha2`. `ring` is faster on CPUs without SHA instructions, but this hash is only 2% of a
+//! read.
 
 use std::fmt;
 

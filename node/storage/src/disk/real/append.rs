@@ -4,6 +4,9 @@
 //! than the write itself. The device gets what it would have got from the cache, whole pages, the last one filled up with
 //! zeros and written again by the next append. A direct write is not durable by itself; the sync is as needed as ever.
 //! Where the file system refuses direct writes, the cache is used.
+//!
+//! Using `RWF_DSYNC` instead of a separate sync, or 512 B sectors instead of pages, saved only 1 to 3% in
+//! isolation, so neither is done.
 
 use super::os;
 use crate::disk::AppendFile;
