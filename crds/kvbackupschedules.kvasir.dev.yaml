@@ -28,7 +28,7 @@ spec:
     - jsonPath: .status.lastSuccessfulTime
       name: Last success
       type: date
-    - description: The newest one
+    - description: Name of the latest complete backup
       jsonPath: .status.lastBackup.name
       name: Backup
       type: string
@@ -41,23 +41,22 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: Backups of a KVCluster by schedule, into an S3 bucket or a volume.
+        description: Scheduled backups of a KVCluster to an S3 bucket or a volume.
         properties:
           spec:
             description: |-
-              Backups of a cluster by schedule.
-
-              Kubernetes starts them, by a CronJob. One that is due while another runs waits for it.
+              Scheduled backups of a cluster, run by a CronJob. A backup that is due while the previous one is running waits
+              for it.
             properties:
               activeDeadlineSeconds:
                 default: 86400
-                description: Seconds after which a backup that is not done has failed.
+                description: Seconds after which an unfinished backup fails.
                 format: int64
                 maximum: 2592000.0
                 minimum: 60.0
                 type: integer
               buckets:
-                description: Buckets of the cluster that are kept; when empty, all.
+                description: Kvasir buckets to back up. If empty, all buckets.
                 items:
                   maxLength: 255
                   minLength: 1
@@ -65,69 +64,67 @@ spec:
                 maxItems: 256
                 type: array
               cluster:
-                description: Name of the KVCluster, in the same namespace.
+                description: Name of the KVCluster to back up, in the same namespace. Immutable.
                 maxLength: 40
                 minLength: 1
                 type: string
               keep:
-                description: >-
-                  How many backups of this cluster with the same `buckets` are kept; older ones
-                  are removed after each success. When absent, all.
+                description: |-
+                  Number of backups to retain, counting only those of this cluster with the same `buckets`. Older ones are
+                  deleted after each successful backup. If unset, all are retained.
                 format: int32
                 maximum: 100000.0
                 minimum: 1.0
                 type: integer
               overdueAfterSeconds:
                 description: |-
-                  Seconds after the last success from which the condition BackupOverdue is true. When absent, half as long again
-                  as the longest time between two backups: 36 hours for one a day.
+                  Seconds after the last successful backup at which the BackupOverdue condition becomes true. Defaults to 1.5
+                  times the longest interval of the schedule: 36 hours for a daily backup.
                 format: int64
                 maximum: 63072000.0
                 minimum: 60.0
                 type: integer
               place:
-                description: Where the backups are kept.
+                description: Destination of the backups. Set exactly one of `s3` and `volume`.
                 properties:
                   s3:
-                    description: A bucket of an S3 server.
+                    description: S3-compatible bucket that holds the backups.
                     properties:
                       bucket:
-                        description: Its name.
+                        description: Name of the S3 bucket.
                         maxLength: 63
                         minLength: 3
                         pattern: ^[a-z0-9][-.a-z0-9]*[a-z0-9]$
                         type: string
                       caSecret:
                         description: |-
-                          Secret in the same namespace with the authorities that the server's certificate may come from, as `ca.crt`;
-                          when absent, the public ones.
+                          Secret in the same namespace whose `ca.crt` holds the CAs trusted for the S3 server. Defaults to the public
+                          CAs.
                         maxLength: 253
                         minLength: 1
                         type: string
                       credentialsSecret:
                         description: |-
-                          Secret in the same namespace with `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, and `AWS_SESSION_TOKEN`
-                          where there is one; when absent, the ServiceAccount has an identity of its own.
+                          Secret in the same namespace with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and optionally
+                          `AWS_SESSION_TOKEN`. If unset, the web identity of the ServiceAccount is used.
                         maxLength: 253
                         minLength: 1
                         type: string
                       endpoint:
                         description: >-
-                          Address of the server, such as `https://minio.storage.svc:9000`; when absent,
-                          that of Amazon.
+                          URL of the S3 server, such as `https://minio.storage.svc:9000`. Defaults to
+                          Amazon S3.
                         maxLength: 512
                         minLength: 1
                         pattern: ^https?://[^/]
                         type: string
                       prefix:
-                        description: >-
-                          What the names of all objects begin with, such as `prod/shop`; when absent,
-                          nothing.
+                        description: Prefix of all object names, such as `prod/shop`. Defaults to none.
                         maxLength: 512
                         minLength: 1
                         type: string
                       region:
-                        description: Its region.
+                        description: Region of the S3 bucket.
                         maxLength: 63
                         minLength: 1
                         type: string
@@ -135,50 +132,50 @@ spec:
                     - bucket
                     type: object
                   volume:
-                    description: A folder of a volume.
+                    description: Directory on a persistent volume that holds the backups.
                     properties:
                       claim:
-                        description: PersistentVolumeClaim in the same namespace.
+                        description: Name of a PersistentVolumeClaim in the same namespace.
                         maxLength: 253
                         minLength: 1
                         type: string
                       path:
-                        description: The folder, from the top of the volume; when absent, the top itself.
+                        description: Backup directory, relative to the root of the volume. Defaults to the root.
                         maxLength: 512
                         minLength: 1
                         type: string
                         x-kubernetes-validations:
-                        - message: "path stays within the volume: leave out .."
+                        - message: "path must stay within the volume: remove the .. components"
                           rule: "!self.split('/').exists(part, part == '..')"
                     required:
                     - claim
                     type: object
                 type: object
                 x-kubernetes-validations:
-                - message: "a place is either s3 or volume: give exactly one of them"
+                - message: place must set exactly one of s3 and volume
                   rule: has(self.s3) != has(self.volume)
               schedule:
                 description: |-
-                  When a backup begins, as crontab has it: minute, hour, day of the month, month, day of the week. `30 4 * * *` is
-                  every day at half past four, `@hourly` every full hour.
+                  Backup schedule in cron format: minute, hour, day of month, month, day of week. `30 4 * * *` runs daily at
+                  04:30, and `@hourly` at the start of every hour.
                 maxLength: 128
                 minLength: 1
                 type: string
               serviceAccountName:
                 description: >-
-                  ServiceAccount that backups run as, for an S3 server that knows it; when
-                  absent, that of the nodes.
+                  ServiceAccount of the backup Jobs, for S3 authentication by web identity.
+                  Defaults to that of the nodes.
                 maxLength: 253
                 minLength: 1
                 type: string
               suspend:
                 default: false
-                description: Begin no backup while this is true. One that runs comes to its end.
+                description: Do not start new backups. A running backup continues.
                 type: boolean
               timeZone:
-                description: >-
-                  Time zone of the schedule, such as `Europe/Berlin`; when absent, that of
-                  Kubernetes itself, mostly UTC.
+                description: |-
+                  Time zone of the schedule, such as `Europe/Berlin`. Defaults to that of the Kubernetes control plane,
+                  usually UTC.
                 maxLength: 64
                 minLength: 1
                 type: string
@@ -191,11 +188,11 @@ spec:
             - message: "cluster cannot change: create another KVBackupSchedule"
               rule: self.cluster == oldSelf.cluster
           status:
-            description: What became of the backups.
+            description: Observed state of the backup schedule.
             properties:
               conditions:
                 default: []
-                description: "`Valid` and `BackupOverdue`."
+                description: The conditions `Valid` and `BackupOverdue`.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -247,47 +244,47 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               lastBackup:
-                description: The newest complete one.
+                description: The latest successful backup.
                 properties:
                   keys:
                     default: 0
-                    description: Keys in it.
+                    description: Number of keys in the backup.
                     format: int64
                     type: integer
                   name:
-                    description: "Its name in its place: what `restoreFrom.backup` takes."
+                    description: Name of the backup at its destination, for use in `restoreFrom.backup`.
                     maxLength: 255
                     type: string
                   startedAt:
-                    description: "When it began: whatever was acknowledged before is in it."
+                    description: Start time of the backup. It includes every write acknowledged before this time.
                     format: date-time
                     type: string
                   storedBytes:
                     default: 0
-                    description: Bytes that were stored for it, packed.
+                    description: Compressed size of the backup, in bytes.
                     format: int64
                     type: integer
                   valueBytes:
                     default: 0
-                    description: Bytes of all values.
+                    description: Total size of the backed-up values, in bytes.
                     format: int64
                     type: integer
                 required:
                 - name
                 type: object
               lastFailure:
-                description: The newest that failed.
+                description: The latest failed backup.
                 properties:
                   job:
-                    description: Its Job.
+                    description: Name of the failed Job.
                     maxLength: 253
                     type: string
                   message:
-                    description: Why, and what to do.
+                    description: Cause of the failure and its remedy.
                     maxLength: 1024
                     type: string
                   time:
-                    description: When it was given up.
+                    description: Time at which the backup failed.
                     format: date-time
                     type: string
                 required:
@@ -296,11 +293,11 @@ spec:
                 - time
                 type: object
               lastSuccessfulTime:
-                description: When one was complete last.
+                description: Completion time of the latest successful backup.
                 format: date-time
                 type: string
               observedGeneration:
-                description: The generation of the spec that all of this was computed from.
+                description: The `metadata.generation` that this status reflects.
                 format: int64
                 type: integer
             type: object
@@ -309,7 +306,7 @@ spec:
         title: KVBackupSchedule
         type: object
         x-kubernetes-validations:
-        - message: "metadata.name has at most 45 characters: the name of the CronJob is made from it"
+        - message: "metadata.name must be at most 45 characters long: the CronJob name is derived from it"
           rule: size(self.metadata.name) <= 45
     served: true
     storage: true

@@ -20,11 +20,11 @@ pub enum Bug {
     SameTag,
     /// A write is never made again, though a replica said what stands above it.
     OneRound,
-    /// A stand-in copy is deleted whether its owners stored it or not.
+    /// A fallback replica is deleted whether its owners stored it or not.
     EraseBeforeAck,
     /// A stand-in at its cap acknowledges what it does not keep.
     DropAtCap,
-    /// The hash tree takes a key of which only tombstones are left for one that is not there.
+    /// The Merkle tree takes a key of which only tombstones are left for one that is not there.
     TombstonesUnseen,
     /// What was read or minted generations ago is still taken.
     TakeLate,
@@ -51,7 +51,7 @@ impl Planted {
         Self { bug: Some(bug), trees_alone: false }
     }
 
-    /// Leaves all mending to anti-entropy: no hand-back, no hints, no repair by reads. For tests.
+    /// Leaves all repairing to anti-entropy: no hinted handoff, no hints, no repair by reads. For tests.
     pub const fn with_trees_alone(self) -> Self {
         Self { trees_alone: true, ..self }
     }
@@ -61,7 +61,7 @@ impl Planted {
         self.bug == Some(bug)
     }
 
-    /// Whether all mending is left to anti-entropy.
+    /// Whether all repairing is left to anti-entropy.
     pub fn leaves_it_to_trees(self) -> bool {
         self.trees_alone
     }

@@ -7,11 +7,11 @@ use std::time::Duration;
 use kvasir_core::hinted_handoff::Pace;
 use tokio::sync::watch;
 
-use crate::background::{ReclaimFigures, Repairs};
+use crate::background::{ReclaimMetrics, Repairs};
 use crate::backpressure::PressureStats;
 use crate::cluster::{ControlHandle, Identity};
 use crate::config::Config;
-use crate::coordinator::Figures;
+use crate::coordinator::Metrics;
 use crate::edge::access::Access;
 use crate::edge::http::stats::HttpStats;
 use crate::edge::redis::stats::RedisStats;
@@ -38,9 +38,9 @@ pub struct Shared {
     /// This node as one of the owners that reclaim asks.
     pub holder: Arc<Holder>,
     /// What reclaim did and waits for.
-    pub reclaim: Arc<ReclaimFigures>,
+    pub reclaim: Arc<ReclaimMetrics>,
     /// One worker hands back and compares; the first to run.
-    pub mending: AtomicBool,
+    pub repairing: AtomicBool,
     /// Anti-entropy.
     pub repairs: Arc<Repairs>,
     /// Requests that other nodes sent for their clients.
@@ -50,7 +50,7 @@ pub struct Shared {
     /// The control thread.
     pub control: ControlHandle,
     /// Counters of the coordinators.
-    pub coordination: Arc<Figures>,
+    pub coordination: Arc<Metrics>,
     /// Counters of the client port.
     pub http_stats: Arc<HttpStats>,
     /// Counters of the port for Redis clients.

@@ -22,14 +22,14 @@ spec:
     - jsonPath: .status.phase
       name: Phase
       type: string
-    - description: Its name in its place
+    - description: Name of the backup at its destination
       jsonPath: .status.backup
       name: Backup
       type: string
     - jsonPath: .status.keys
       name: Keys
       type: integer
-    - description: Bytes of all values
+    - description: Total size of the values
       jsonPath: .status.valueBytes
       name: Bytes
       type: integer
@@ -43,23 +43,22 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: One backup of a KVCluster into an S3 bucket or a volume.
+        description: A single backup of a KVCluster to an S3 bucket or a volume.
         properties:
           spec:
             description: |-
-              One backup of a cluster.
-
-              It is made once, as soon as the cluster serves. Deleting the KVBackup leaves what was stored.
+              A backup that runs once, as soon as the cluster is available. Immutable. Deleting the KVBackup does not delete
+              the stored backup.
             properties:
               activeDeadlineSeconds:
                 default: 86400
-                description: Seconds after which a backup that is not done has failed.
+                description: Seconds after which an unfinished backup fails.
                 format: int64
                 maximum: 2592000.0
                 minimum: 60.0
                 type: integer
               buckets:
-                description: Buckets of the cluster that are kept; when empty, all.
+                description: Kvasir buckets to back up. If empty, all buckets.
                 items:
                   maxLength: 255
                   minLength: 1
@@ -67,53 +66,51 @@ spec:
                 maxItems: 256
                 type: array
               cluster:
-                description: Name of the KVCluster, in the same namespace.
+                description: Name of the KVCluster to back up, in the same namespace.
                 maxLength: 40
                 minLength: 1
                 type: string
               place:
-                description: Where the backup is kept.
+                description: Destination of the backup. Set exactly one of `s3` and `volume`.
                 properties:
                   s3:
-                    description: A bucket of an S3 server.
+                    description: S3-compatible bucket that holds the backups.
                     properties:
                       bucket:
-                        description: Its name.
+                        description: Name of the S3 bucket.
                         maxLength: 63
                         minLength: 3
                         pattern: ^[a-z0-9][-.a-z0-9]*[a-z0-9]$
                         type: string
                       caSecret:
                         description: |-
-                          Secret in the same namespace with the authorities that the server's certificate may come from, as `ca.crt`;
-                          when absent, the public ones.
+                          Secret in the same namespace whose `ca.crt` holds the CAs trusted for the S3 server. Defaults to the public
+                          CAs.
                         maxLength: 253
                         minLength: 1
                         type: string
                       credentialsSecret:
                         description: |-
-                          Secret in the same namespace with `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, and `AWS_SESSION_TOKEN`
-                          where there is one; when absent, the ServiceAccount has an identity of its own.
+                          Secret in the same namespace with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and optionally
+                          `AWS_SESSION_TOKEN`. If unset, the web identity of the ServiceAccount is used.
                         maxLength: 253
                         minLength: 1
                         type: string
                       endpoint:
                         description: >-
-                          Address of the server, such as `https://minio.storage.svc:9000`; when absent,
-                          that of Amazon.
+                          URL of the S3 server, such as `https://minio.storage.svc:9000`. Defaults to
+                          Amazon S3.
                         maxLength: 512
                         minLength: 1
                         pattern: ^https?://[^/]
                         type: string
                       prefix:
-                        description: >-
-                          What the names of all objects begin with, such as `prod/shop`; when absent,
-                          nothing.
+                        description: Prefix of all object names, such as `prod/shop`. Defaults to none.
                         maxLength: 512
                         minLength: 1
                         type: string
                       region:
-                        description: Its region.
+                        description: Region of the S3 bucket.
                         maxLength: 63
                         minLength: 1
                         type: string
@@ -121,32 +118,32 @@ spec:
                     - bucket
                     type: object
                   volume:
-                    description: A folder of a volume.
+                    description: Directory on a persistent volume that holds the backups.
                     properties:
                       claim:
-                        description: PersistentVolumeClaim in the same namespace.
+                        description: Name of a PersistentVolumeClaim in the same namespace.
                         maxLength: 253
                         minLength: 1
                         type: string
                       path:
-                        description: The folder, from the top of the volume; when absent, the top itself.
+                        description: Backup directory, relative to the root of the volume. Defaults to the root.
                         maxLength: 512
                         minLength: 1
                         type: string
                         x-kubernetes-validations:
-                        - message: "path stays within the volume: leave out .."
+                        - message: "path must stay within the volume: remove the .. components"
                           rule: "!self.split('/').exists(part, part == '..')"
                     required:
                     - claim
                     type: object
                 type: object
                 x-kubernetes-validations:
-                - message: "a place is either s3 or volume: give exactly one of them"
+                - message: place must set exactly one of s3 and volume
                   rule: has(self.s3) != has(self.volume)
               serviceAccountName:
                 description: >-
-                  ServiceAccount that the backup runs as, for an S3 server that knows it; when
-                  absent, that of the nodes.
+                  ServiceAccount of the backup Job, for S3 authentication by web identity.
+                  Defaults to that of the nodes.
                 maxLength: 253
                 minLength: 1
                 type: string
@@ -155,22 +152,22 @@ spec:
             - place
             type: object
             x-kubernetes-validations:
-            - message: "a backup is made once: create another KVBackup"
+            - message: "the spec of a KVBackup cannot change: create another KVBackup"
               rule: self == oldSelf
           status:
-            description: What became of a backup.
+            description: Observed state of the backup.
             properties:
               backup:
-                description: "Name of the backup in its place: what `restoreFrom.backup` takes."
+                description: Name of the backup at its destination, for use in `restoreFrom.backup`.
                 maxLength: 255
                 type: string
               completedAt:
-                description: When it ended.
+                description: Time at which the backup succeeded or failed.
                 format: date-time
                 type: string
               conditions:
                 default: []
-                description: "`Complete` and `Failed`, as those of a Job."
+                description: The conditions `Complete` and `Failed`, with the same meaning as for a Job.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -222,21 +219,21 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               keys:
-                description: Keys in it.
+                description: Number of keys in the backup.
                 format: int64
                 type: integer
               message:
                 default: ""
-                description: What it waits for, or why it failed and what to do.
+                description: Why the backup is pending or failed, or warnings from a successful backup.
                 maxLength: 1024
                 type: string
               observedGeneration:
-                description: The generation of the spec that all of this was computed from.
+                description: The `metadata.generation` that this status reflects.
                 format: int64
                 type: integer
               phase:
                 default: Pending
-                description: How far it is.
+                description: Phase of the backup.
                 enum:
                 - Pending
                 - Running
@@ -244,15 +241,15 @@ spec:
                 - Failed
                 type: string
               startedAt:
-                description: "When it began: whatever was acknowledged before is in it."
+                description: Start time of the backup. It includes every write acknowledged before this time.
                 format: date-time
                 type: string
               storedBytes:
-                description: Bytes that were stored for it, packed.
+                description: Compressed size of the backup, in bytes.
                 format: int64
                 type: integer
               valueBytes:
-                description: Bytes of all values.
+                description: Total size of the backed-up values, in bytes.
                 format: int64
                 type: integer
             type: object
@@ -261,7 +258,7 @@ spec:
         title: KVBackup
         type: object
         x-kubernetes-validations:
-        - message: "metadata.name has at most 52 characters: the name of the Job is made from it"
+        - message: "metadata.name must be at most 52 characters long: the Job name is derived from it"
           rule: size(self.metadata.name) <= 52
     served: true
     storage: true

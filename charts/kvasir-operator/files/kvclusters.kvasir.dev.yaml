@@ -16,11 +16,11 @@ spec:
   scope: Namespaced
   versions:
   - additionalPrinterColumns:
-    - description: Nodes wanted
+    - description: Desired number of nodes
       jsonPath: .spec.nodes
       name: Nodes
       type: integer
-    - description: Nodes that serve
+    - description: Number of ready nodes
       jsonPath: .status.readyNodes
       name: Ready
       type: integer
@@ -50,21 +50,22 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: "A Kvasir cluster: a Dynamo-style key-value store, formed, watched and changed by the Kvasir operator."
+        description: >-
+          A cluster of Kvasir, a Dynamo-style key-value store, managed by the Kvasir
+          operator.
         properties:
           spec:
-            description: |-
-              A Kvasir cluster.
-
-              Nodes are pods of one StatefulSet per rack; data copies per data center are `replication`.
+            description: >-
+              Desired state of a Kvasir cluster. Each node is a pod, and each rack a
+              StatefulSet.
             properties:
               access:
-                description: Users and their rights; when absent, every client may read and write.
+                description: Users and their permissions. If unset, every client can read and write.
                 properties:
                   secretName:
                     description: |-
-                      Secret in the same namespace with the access file under the key `access.yaml`. The nodes see within two minutes
-                      that it changed.
+                      Secret in the same namespace with the access file under the key `access.yaml`. The nodes load changes within
+                      two minutes.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -83,17 +84,21 @@ spec:
                     additionalProperties:
                       type: string
                     default: {}
-                    description: Annotations, by which platforms take settings of their load balancers.
+                    description: Annotations of the client Service, such as load balancer settings.
                     maxProperties: 32
                     type: object
                   loadBalancerClass:
-                    description: "LoadBalancer: which implementation makes it; when absent, the platform's own."
+                    description: >-
+                      Load balancer implementation for a Service of type LoadBalancer. Defaults to
+                      the platform's own.
                     maxLength: 253
                     minLength: 1
                     type: string
                   loadBalancerSourceRanges:
                     default: []
-                    description: "LoadBalancer: only clients from these networks, such as 10.0.0.0/8; when empty, all."
+                    description: >-
+                      Client IP ranges allowed through the load balancer, such as 10.0.0.0/8. If
+                      empty, all are allowed.
                     items:
                       maxLength: 64
                       type: string
@@ -101,15 +106,15 @@ spec:
                     type: array
                   redis:
                     default: false
-                    description: >-
-                      Serve Redis clients too, on port 6379. They show a token of `access` as their
+                    description: |-
+                      Also serve the Redis protocol, on port 6379. Requires `spec.access`; clients send their token as the
                       password.
                     type: boolean
                   type:
                     default: ClusterIP
                     description: |-
-                      From where it is reached: ClusterIP from within the Kubernetes cluster, NodePort also through a port of every
-                      worker, LoadBalancer also through one that the platform makes.
+                      Type of the client Service. ClusterIP is reachable only inside Kubernetes, NodePort adds a port on every
+                      Kubernetes node, and LoadBalancer adds an external load balancer.
                     enum:
                     - ClusterIP
                     - NodePort
@@ -117,44 +122,44 @@ spec:
                     type: string
                 type: object
               clusterName:
-                description: Name of the cluster, for people and against mix-ups. It cannot change.
+                description: Name of the cluster, stored on its volumes to detect mix-ups. Immutable.
                 maxLength: 63
                 minLength: 1
                 pattern: ^[a-zA-Z0-9]([-_.a-zA-Z0-9]*[a-zA-Z0-9])?$
                 type: string
                 x-kubernetes-validations:
-                - message: "clusterName cannot change: the nodes carry it in the cluster document; create another KVCluster"
+                - message: "clusterName cannot change: it is stored in the cluster document; create another KVCluster"
                   rule: self == oldSelf
               config:
                 default: {}
                 description: |-
-                  Settings of the nodes, as `kvasir config example` prints them (sections of settings). A
-                  wrong one costs one pod: it does not start, and the rollout stops there.
+                  Node settings by section, as `kvasir config example` prints them. With an invalid setting, the first updated
+                  pod fails to start and the rollout stops.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               fixedUser:
                 default: true
-                description: |-
-                  Run the nodes as user and group 65532. Switch it off where the platform chooses users itself and refuses
-                  others, as OpenShift does.
+                description: >-
+                  Run the nodes as user and group 65532. Disable this on platforms that assign
+                  user IDs, such as OpenShift.
                 type: boolean
               hibernated:
                 default: false
                 description: >-
-                  Stop all nodes and keep their volumes. Once it is false again they come back
-                  with what they had.
+                  Stop all nodes and keep their volumes. When set back to false, the nodes
+                  restart with their data.
                 type: boolean
               image:
                 description: >-
-                  Image of the node. A tag or a digest; changing it restarts the nodes one at a
-                  time.
+                  Container image of the nodes, with a tag or digest. Changing it starts a
+                  rolling restart.
                 maxLength: 512
                 minLength: 1
                 pattern: ^[^\s]+$
                 type: string
               imagePullPolicy:
                 default: IfNotPresent
-                description: When the image is pulled.
+                description: Pull policy for the node image.
                 enum:
                 - IfNotPresent
                 - Always
@@ -167,7 +172,7 @@ spec:
                   description: The name of a Secret in the same namespace.
                   properties:
                     name:
-                      description: Its name.
+                      description: Name of the Secret.
                       maxLength: 253
                       minLength: 1
                       type: string
@@ -186,11 +191,11 @@ spec:
                   metricRelabelings: []
                   podMonitor: false
                   relabelings: []
-                description: Objects for Prometheus.
+                description: Prometheus monitoring of the nodes.
                 properties:
                   interval:
                     default: 30s
-                    description: How often it scrapes.
+                    description: Scrape interval of the PodMonitor.
                     maxLength: 16
                     pattern: ^[0-9]+(ms|s|m|h)$
                     type: string
@@ -198,12 +203,14 @@ spec:
                     additionalProperties:
                       type: string
                     default: {}
-                    description: Labels of the PodMonitor, by which a Prometheus chooses it.
+                    description: Labels of the PodMonitor, for Prometheus to select it by.
                     maxProperties: 16
                     type: object
                   metricRelabelings:
                     default: []
-                    description: "Changes to what was scraped, such as metrics that are dropped: `metricRelabelings` of a PodMonitor."
+                    description: >-
+                      The PodMonitor's `metricRelabelings`, applied to scraped samples, for example
+                      to drop metrics.
                     items:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
@@ -211,11 +218,11 @@ spec:
                     type: array
                   podMonitor:
                     default: false
-                    description: Make a PodMonitor; needs the CRDs of the Prometheus operator.
+                    description: Create a PodMonitor. Requires the CRDs of the Prometheus operator.
                     type: boolean
                   relabelings:
                     default: []
-                    description: "Changes to the labels of targets before they are scraped: `relabelings` of a PodMonitor."
+                    description: The PodMonitor's `relabelings`, applied to targets before scraping.
                     items:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
@@ -227,25 +234,23 @@ spec:
                   clients: []
                   enabled: true
                   metrics: []
-                description: >-
-                  Which traffic reaches the nodes, where the network of the Kubernetes cluster
-                  enforces it.
+                description: NetworkPolicy for the nodes. Effective only if the network plugin enforces it.
                 properties:
                   clients:
                     default: []
-                    description: Who may reach the client port; when empty, everyone.
+                    description: NetworkPolicy peers allowed to reach the client port. If empty, all are allowed.
                     items:
                       minProperties: 1
                       properties:
                         ipBlock:
-                          description: Addresses of a network; without the other two.
+                          description: Selects an IP range. Cannot be combined with podSelector or namespaceSelector.
                           properties:
                             cidr:
-                              description: Such as 10.0.0.0/8.
+                              description: IP range in CIDR notation, such as 10.0.0.0/8.
                               maxLength: 64
                               type: string
                             except:
-                              description: Networks within it that are left out.
+                              description: IP ranges to exclude from cidr.
                               items:
                                 maxLength: 64
                                 type: string
@@ -255,11 +260,13 @@ spec:
                           - cidr
                           type: object
                         namespaceSelector:
-                          description: Pods of the namespaces with these labels.
+                          description: Selects namespaces by label. Without podSelector, all their pods match.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                         podSelector:
-                          description: Pods with these labels, of this namespace or of those of namespaceSelector.
+                          description: >-
+                            Selects pods by label, in this namespace or in those matched by
+                            namespaceSelector.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                       type: object
@@ -268,26 +275,26 @@ spec:
                   enabled:
                     default: true
                     description: |-
-                      Make a NetworkPolicy: peers among themselves, clients to the client port, the operator and
-                      metrics to the admin port.
+                      Create a NetworkPolicy that admits the cluster's nodes to the peer port, clients to the client port, and the
+                      operator and metrics scrapers to the admin port.
                     type: boolean
                   metrics:
                     default: []
                     description: |-
-                      Who may scrape the metrics, which are on the admin port; when empty, every namespace if there is a PodMonitor
-                      and nobody otherwise.
+                      NetworkPolicy peers allowed to scrape metrics on the admin port. If empty, all namespaces are allowed when
+                      `spec.monitoring.podMonitor` is true, and none otherwise.
                     items:
                       minProperties: 1
                       properties:
                         ipBlock:
-                          description: Addresses of a network; without the other two.
+                          description: Selects an IP range. Cannot be combined with podSelector or namespaceSelector.
                           properties:
                             cidr:
-                              description: Such as 10.0.0.0/8.
+                              description: IP range in CIDR notation, such as 10.0.0.0/8.
                               maxLength: 64
                               type: string
                             except:
-                              description: Networks within it that are left out.
+                              description: IP ranges to exclude from cidr.
                               items:
                                 maxLength: 64
                                 type: string
@@ -297,11 +304,13 @@ spec:
                           - cidr
                           type: object
                         namespaceSelector:
-                          description: Pods of the namespaces with these labels.
+                          description: Selects namespaces by label. Without podSelector, all their pods match.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                         podSelector:
-                          description: Pods with these labels, of this namespace or of those of namespaceSelector.
+                          description: >-
+                            Selects pods by label, in this namespace or in those matched by
+                            namespaceSelector.
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                       type: object
@@ -310,8 +319,8 @@ spec:
                 type: object
               nodes:
                 description: |-
-                  Storage nodes over all racks, 1 to 512; what `kubectl scale` changes. A node that is added
-                  takes its share of the data; one that is taken away first gives all that it has to the others.
+                  Total number of Kvasir nodes across all racks, 1 to 512; `kubectl scale` sets this field. A new node
+                  receives its share of the data. A removed node first transfers its data to the others.
                 format: int32
                 maximum: 512.0
                 minimum: 1.0
@@ -321,33 +330,37 @@ spec:
                   annotations: {}
                   labels: {}
                 description: |-
-                  Labels and annotations of everything that is made for the cluster, but for its volumes. Pods that have
-                  others are replaced one after the other.
+                  Labels and annotations for all objects created for the cluster, except PVCs. Changing them starts a rolling
+                  restart.
                 properties:
                   annotations:
                     additionalProperties:
                       type: string
                     default: {}
-                    description: Annotations.
+                    description: Annotations to add to the cluster's objects.
                     maxProperties: 32
                     type: object
                   labels:
                     additionalProperties:
                       type: string
                     default: {}
-                    description: Labels; those that the operator sets itself cannot be replaced.
+                    description: >-
+                      Labels to add to the cluster's objects. The operator's own labels cannot be
+                      overridden.
                     maxProperties: 32
                     type: object
                 type: object
               paused:
                 default: false
-                description: Nothing is changed while this is true; the status is still kept.
+                description: >-
+                  Pause reconciliation. The operator makes no changes but still updates the
+                  status.
                 type: boolean
               podTemplate:
                 default: {}
                 description: |-
-                  Additions to the pods: metadata.labels, metadata.annotations and spec, merged by name over
-                  what the operator makes. What the operator needs for itself cannot be replaced.
+                  Additions to the pod template: `metadata.labels`, `metadata.annotations` and `spec`. List items are merged
+                  by name. Fields that the operator reserves cannot be overridden.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               repair:
@@ -356,20 +369,22 @@ spec:
                   intervalSeconds: 86400
                   overdueAfterSeconds: 259200
                   replaceAfterSeconds: 0
-                description: When all replicas are compared with each other from beginning to end.
+                description: Schedule of full anti-entropy repairs, and automatic replacement of lost nodes.
                 properties:
                   afterAwaySeconds:
                     default: 10800
                     description: |-
-                      Seconds that a node may be away until all that it has is compared once it is back. Others keep
-                      notes of what it missed for `handoff.hints_max_age`.
+                      Seconds of downtime after which all replicas of a node are repaired when it returns. Other nodes keep hints
+                      for it for `handoff.hints_max_age`.
                     format: int64
                     maximum: 31536000.0
                     minimum: 0.0
                     type: integer
                   intervalSeconds:
                     default: 86400
-                    description: "Seconds from the end of one round to the next; 0: only after changes of the topology."
+                    description: |-
+                      Seconds from the end of one full repair to the start of the next. With 0, full repairs run only after
+                      topology changes.
                     format: int64
                     maximum: 31536000.0
                     minimum: 0.0
@@ -377,8 +392,8 @@ spec:
                   overdueAfterSeconds:
                     default: 259200
                     description: >-
-                      Seconds after the last complete round from which the condition RepairOverdue is
-                      true.
+                      Seconds after the last complete repair at which the RepairOverdue condition
+                      becomes true.
                     format: int64
                     maximum: 63072000.0
                     minimum: 600.0
@@ -386,16 +401,18 @@ spec:
                   replaceAfterSeconds:
                     default: 0
                     description: |-
-                      Seconds after which a node gets a new volume once its worker is gone for good, so that its copies are made anew
-                      from the others; 0: never. Gone for good means that Kubernetes has no such worker any more, nor any other that
-                      could use the volume.
+                      Seconds after the loss of a Kubernetes node at which the operator deletes the affected PVC, so that its
+                      replicas are rebuilt on a new volume; 0 disables this. Applies only if the Node object no longer exists and
+                      no other Kubernetes node can mount the volume.
                     format: int64
                     maximum: 31536000.0
                     minimum: 0.0
                     type: integer
                 type: object
                 x-kubernetes-validations:
-                - message: "repair.overdueAfterSeconds must be more than repair.intervalSeconds: a repair takes time"
+                - message: >-
+                    repair.overdueAfterSeconds must exceed repair.intervalSeconds, so that a repair
+                    has time to finish
                   rule: self.overdueAfterSeconds > self.intervalSeconds
               replication:
                 default:
@@ -404,21 +421,21 @@ spec:
                   - datacenter: dc1
                     factor: 3
                   sloppyQuorum: true
-                description: Copies of the data, and how many must answer. Fixed when the cluster is created.
+                description: Replication factors and default consistency levels. Immutable.
                 properties:
                   allowWeakQuorum:
                     default: false
                     description: |-
-                      Take a readQuorum and writeQuorum that do not overlap. Two of local_quorum do, as long as a
-                      client stays with one data center.
+                      Allow a `readQuorum` and `writeQuorum` that do not overlap, so that a read may miss an acknowledged write.
+                      Not needed if both are `local_quorum`, which overlap as long as a client stays in one data center.
                     type: boolean
                   factors:
                     default:
                     - datacenter: dc1
                       factor: 3
-                    description: Copies (N) in each data center.
+                    description: Replication factor (N) of each data center.
                     items:
-                      description: Copies in one data center.
+                      description: Replication factor of one data center.
                       properties:
                         datacenter:
                           description: Name of the data center.
@@ -427,7 +444,7 @@ spec:
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
                           type: string
                         factor:
-                          description: Copies of every key there.
+                          description: Number of replicas of each key in this data center.
                           format: int32
                           maximum: 7.0
                           minimum: 1.0
@@ -444,9 +461,9 @@ spec:
                     x-kubernetes-list-type: map
                   readQuorum:
                     description: |-
-                      Replicas (R) that must answer a read of a bucket without settings of its own: a count, or
-                      one, quorum, all, local_one, local_quorum (a majority in the data center of the node that was
-                      asked) or each_quorum (a majority in each). When absent, quorum.
+                      Read consistency level (R) for buckets that do not set their own: a number of replicas, `one`, `quorum`,
+                      `all`, `local_one`, `local_quorum` (a majority in the coordinator's data center) or `each_quorum` (a
+                      majority in every data center). Defaults to `quorum`.
                     maxLength: 12
                     maximum: 56.0
                     minimum: 1.0
@@ -454,10 +471,13 @@ spec:
                     x-kubernetes-int-or-string: true
                   sloppyQuorum:
                     default: true
-                    description: Whether stand-in copies count while owners are down.
+                    description: Count fallback replicas toward the quorum while owners are down.
                     type: boolean
                   writeQuorum:
-                    description: Copies (W) that must be stored before a write is confirmed, likewise.
+                    description: |-
+                      Write consistency level (W) for buckets that do not set their own: how many replicas must store a write
+                      before it is acknowledged. A number, `one`, `quorum`, `all`, `local_one`, `local_quorum` or `each_quorum`.
+                      Defaults to `quorum`.
                     maxLength: 12
                     maximum: 56.0
                     minimum: 1.0
@@ -465,13 +485,13 @@ spec:
                     x-kubernetes-int-or-string: true
                 type: object
                 x-kubernetes-validations:
-                - message: readQuorum is at most the number of copies (the sum of the factors)
+                - message: readQuorum must not exceed the sum of the replication factors
                   rule: "!has(self.readQuorum) || string(self.readQuorum).matches('^[a-z_]+$') || int(self.readQuorum) <= self.factors.map(f, f.factor).sum()"
-                - message: writeQuorum is at most the number of copies (the sum of the factors)
+                - message: writeQuorum must not exceed the sum of the replication factors
                   rule: "!has(self.writeQuorum) || string(self.writeQuorum).matches('^[a-z_]+$') || int(self.writeQuorum) <= self.factors.map(f, f.factor).sum()"
-                - message: "a read may miss an acknowledged write: readQuorum and writeQuorum together must be more than the number of copies, or each of them local_quorum or each_quorum; raise one, or set allowWeakQuorum"
+                - message: "a read may miss an acknowledged write: readQuorum plus writeQuorum must exceed the sum of the replication factors, or both must be local_quorum or each_quorum; raise one, or set allowWeakQuorum"
                   rule: "self.allowWeakQuorum || (has(self.readQuorum) && string(self.readQuorum) in ['local_quorum', 'each_quorum'] && has(self.writeQuorum) && string(self.writeQuorum) in ['local_quorum', 'each_quorum']) || (!has(self.readQuorum) || string(self.readQuorum) == 'quorum' ? self.factors.map(f, f.factor).sum() / 2 + 1 : string(self.readQuorum) == 'one' || string(self.readQuorum) == 'local_one' ? 1 : string(self.readQuorum) == 'all' ? self.factors.map(f, f.factor).sum() : string(self.readQuorum) == 'local_quorum' ? self.factors.map(f, f.factor / 2 + 1).min() : string(self.readQuorum) == 'each_quorum' ? self.factors.map(f, f.factor / 2 + 1).sum() : int(self.readQuorum)) + (!has(self.writeQuorum) || string(self.writeQuorum) == 'quorum' ? self.factors.map(f, f.factor).sum() / 2 + 1 : string(self.writeQuorum) == 'one' || string(self.writeQuorum) == 'local_one' ? 1 : string(self.writeQuorum) == 'all' ? self.factors.map(f, f.factor).sum() : string(self.writeQuorum) == 'local_quorum' ? self.factors.map(f, f.factor / 2 + 1).min() : string(self.writeQuorum) == 'each_quorum' ? self.factors.map(f, f.factor / 2 + 1).sum() : int(self.writeQuorum)) > self.factors.map(f, f.factor).sum()"
-                - message: "replication is fixed when the cluster is created: it stands in the cluster document from then on"
+                - message: "replication is fixed when the cluster is created: it is stored in the cluster document; create another KVCluster"
                   rule: self == oldSelf
               resources:
                 default:
@@ -490,8 +510,8 @@ spec:
                     default:
                       memory: 1Gi
                     description: >-
-                      What it may use at most. A memory limit must leave room for the caches in
-                      `config`.
+                      Resource limits of the node container. The memory limit must allow for the
+                      caches set in `spec.config`.
                     maxProperties: 8
                     type: object
                   requests:
@@ -502,64 +522,64 @@ spec:
                     default:
                       cpu: 250m
                       memory: 512Mi
-                    description: What the scheduler sets aside.
+                    description: Resources that the scheduler reserves for the node container.
                     maxProperties: 8
                     type: object
                 type: object
               restoreFrom:
-                description: >-
-                  The backup that a new cluster begins with. It is restored once; until then
-                  clients get a retryable error. Removing the field abandons the restore.
+                description: |-
+                  Backup to restore into a new cluster. The restore runs once; until it succeeds, clients get a retryable
+                  error. Removing the field abandons the restore.
                 properties:
                   backup:
-                    description: Name of the backup; when absent, the newest one of all buckets.
+                    description: >-
+                      Name of the backup to restore. Defaults to the latest backup that covers all
+                      buckets.
                     maxLength: 255
                     minLength: 1
                     pattern: ^[a-zA-Z0-9]
                     type: string
                   place:
-                    description: Where backups are kept.
+                    description: Backup destination to restore from. Set exactly one of `s3` and `volume`.
                     properties:
                       s3:
-                        description: A bucket of an S3 server.
+                        description: S3-compatible bucket that holds the backups.
                         properties:
                           bucket:
-                            description: Its name.
+                            description: Name of the S3 bucket.
                             maxLength: 63
                             minLength: 3
                             pattern: ^[a-z0-9][-.a-z0-9]*[a-z0-9]$
                             type: string
                           caSecret:
                             description: |-
-                              Secret in the same namespace with the authorities that the server's certificate may come from, as `ca.crt`;
-                              when absent, the public ones.
+                              Secret in the same namespace whose `ca.crt` holds the CAs trusted for the S3 server. Defaults to the public
+                              CAs.
                             maxLength: 253
                             minLength: 1
                             type: string
                           credentialsSecret:
                             description: |-
-                              Secret in the same namespace with `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, and `AWS_SESSION_TOKEN`
-                              where there is one; when absent, the ServiceAccount has an identity of its own.
+                              Secret in the same namespace with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and optionally
+                              `AWS_SESSION_TOKEN`. If unset, the web identity of the ServiceAccount is used.
                             maxLength: 253
                             minLength: 1
                             type: string
                           endpoint:
                             description: >-
-                              Address of the server, such as `https://minio.storage.svc:9000`; when absent,
-                              that of Amazon.
+                              URL of the S3 server, such as `https://minio.storage.svc:9000`. Defaults to
+                              Amazon S3.
                             maxLength: 512
                             minLength: 1
                             pattern: ^https?://[^/]
                             type: string
                           prefix:
-                            description: >-
-                              What the names of all objects begin with, such as `prod/shop`; when absent,
-                              nothing.
+                            description: Prefix of all object names, such as `prod/shop`. Defaults to none.
                             maxLength: 512
                             minLength: 1
                             type: string
                           region:
-                            description: Its region.
+                            description: Region of the S3 bucket.
                             maxLength: 63
                             minLength: 1
                             type: string
@@ -567,32 +587,32 @@ spec:
                         - bucket
                         type: object
                       volume:
-                        description: A folder of a volume.
+                        description: Directory on a persistent volume that holds the backups.
                         properties:
                           claim:
-                            description: PersistentVolumeClaim in the same namespace.
+                            description: Name of a PersistentVolumeClaim in the same namespace.
                             maxLength: 253
                             minLength: 1
                             type: string
                           path:
-                            description: The folder, from the top of the volume; when absent, the top itself.
+                            description: Backup directory, relative to the root of the volume. Defaults to the root.
                             maxLength: 512
                             minLength: 1
                             type: string
                             x-kubernetes-validations:
-                            - message: "path stays within the volume: leave out .."
+                            - message: "path must stay within the volume: remove the .. components"
                               rule: "!self.split('/').exists(part, part == '..')"
                         required:
                         - claim
                         type: object
                     type: object
                     x-kubernetes-validations:
-                    - message: "a place is either s3 or volume: give exactly one of them"
+                    - message: place must set exactly one of s3 and volume
                       rule: has(self.s3) != has(self.volume)
                   serviceAccountName:
                     description: >-
-                      ServiceAccount that the restore runs as, for an S3 server that knows it; when
-                      absent, that of the nodes.
+                      ServiceAccount of the restore Job, for S3 authentication by web identity.
+                      Defaults to that of the nodes.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -601,69 +621,73 @@ spec:
                 type: object
               ring:
                 default: {}
-                description: How the ring is cut. Fixed when the cluster is created.
+                description: Partitioning of the hash ring. Immutable.
                 properties:
                   initialPartitions:
                     description: |-
-                      Partitions at the beginning, a power of two; when absent, near 64 partition replicas for
-                      each node.
+                      Initial number of partitions, a power of two. The default gives each node about 64 partition replicas.
+                      Immutable.
                     format: int32
                     maximum: 65536.0
                     minimum: 16.0
                     type: integer
                 type: object
                 x-kubernetes-validations:
-                - message: "initialPartitions cannot change: the ring is cut when the cluster is created"
+                - message: "initialPartitions cannot change: the ring is partitioned when the cluster is created"
                   rule: >-
                     has(self.initialPartitions) == has(oldSelf.initialPartitions) &&
                     (!has(self.initialPartitions) || self.initialPartitions == oldSelf.initialPartitions)
-                - message: initialPartitions is a power of two from 16 to 65536
+                - message: initialPartitions must be a power of two from 16 to 65536
                   rule: "!has(self.initialPartitions) || self.initialPartitions in [16, 32, 64, 128, 256, 512, 1024, 2048, 4096, 8192, 16384, 32768, 65536]"
               serviceAccountName:
                 description: >-
-                  ServiceAccount of the pods, in the same namespace; when absent, one without
-                  rights is made.
+                  ServiceAccount of the pods, in the same namespace. By default the operator
+                  creates one without permissions.
                 maxLength: 253
                 minLength: 1
                 type: string
               storage:
-                description: The volume of each node.
+                description: Persistent volume of each node.
                 properties:
                   retention:
                     default:
                       whenDeleted: Retain
                       whenScaled: Retain
-                    description: What becomes of volumes that no node uses any more.
+                    description: Retention policy for PVCs that are no longer in use.
                     properties:
                       whenDeleted:
                         default: Retain
-                        description: >-
-                          After the KVCluster was deleted. A new KVCluster of the same name finds kept
-                          data again.
+                        description: |-
+                          Whether to retain or delete the PVCs when the KVCluster is deleted. A new KVCluster of the same name reuses
+                          retained data.
                         enum:
                         - Retain
                         - Delete
                         type: string
                       whenScaled:
                         default: Retain
-                        description: "After a node left the cluster: Delete only once the cluster document no longer names it."
+                        description: |-
+                          Whether to retain or delete a node's PVC after a scale-down. It is deleted only once the node has been
+                          removed from the cluster document.
                         enum:
                         - Retain
                         - Delete
                         type: string
                     type: object
                   size:
-                    description: Size of each volume. It may grow, where the storage class lets volumes grow.
+                    description: >-
+                      Size of each node's volume. It can be increased if the StorageClass allows
+                      volume expansion.
                     maxLength: 32
                     pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi|E|Ei)?$
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
-                    - message: storage.size is at least 64Mi
+                    - message: storage.size must be at least 64Mi
                       rule: quantity(string(self)).compareTo(quantity('64Mi')) >= 0
                   storageClassName:
                     description: >-
-                      Class of the volumes; when absent, the default of the Kubernetes cluster. It
-                      cannot change.
+                      StorageClass of the volumes. If unset, the default StorageClass is used.
+                      Immutable.
                     maxLength: 253
                     minLength: 1
                     type: string
@@ -671,26 +695,26 @@ spec:
                 - size
                 type: object
                 x-kubernetes-validations:
-                - message: "storageClassName cannot change: volumes do not move between classes; create another KVCluster"
+                - message: "storageClassName cannot change: volumes cannot move between classes; create another KVCluster"
                   rule: >-
                     has(self.storageClassName) == has(oldSelf.storageClassName) &&
                     (!has(self.storageClassName) || self.storageClassName == oldSelf.storageClassName)
               terminationGracePeriodSeconds:
                 default: 60
                 description: |-
-                  Seconds a node gets to stop: it stops taking requests, finishes those in flight and closes
+                  Seconds allowed for a node to shut down: it stops accepting requests, finishes those in flight and closes
                   its store.
                 format: int64
                 maximum: 3600.0
                 minimum: 5.0
                 type: integer
               tls:
-                description: |-
-                  Certificates, by which connections are encrypted and nodes know each other; when absent, all connections are
-                  plain.
+                description: >-
+                  TLS for client connections and mutual TLS between nodes. If unset, all
+                  connections are plaintext.
                 properties:
                   clients:
-                    description: Which connections a port takes.
+                    description: Which connections a port accepts.
                     enum:
                     - "Off"
                     - Prefer
@@ -698,8 +722,8 @@ spec:
                     type: string
                   extraNames:
                     description: >-
-                      DNS names and IP addresses at which clients reach the nodes, besides those that
-                      Kubernetes gives them.
+                      DNS names and IP addresses to add to the node certificate, besides the names
+                      that Kubernetes assigns.
                     items:
                       maxLength: 253
                       minLength: 1
@@ -708,23 +732,23 @@ spec:
                     type: array
                   issuerRef:
                     description: >-
-                      Issuer of cert-manager that certificates come from; when absent, the operator
-                      makes an authority for this cluster.
+                      The cert-manager issuer of the node certificates. If unset, the operator
+                      creates a CA for this cluster.
                     properties:
                       group:
                         default: cert-manager.io
-                        description: Its API group.
+                        description: API group of the issuer.
                         maxLength: 253
                         minLength: 1
                         type: string
                       kind:
                         default: Issuer
-                        description: Issuer, ClusterIssuer, or the kind of an issuer from elsewhere.
+                        description: "Kind of the issuer: Issuer, ClusterIssuer, or the kind of an external issuer."
                         maxLength: 63
                         minLength: 1
                         type: string
                       name:
-                        description: "Its name: an Issuer is in the same namespace."
+                        description: Name of the issuer. An Issuer must be in the same namespace.
                         maxLength: 253
                         minLength: 1
                         type: string
@@ -732,7 +756,7 @@ spec:
                     - name
                     type: object
                   peers:
-                    description: Which connections a port takes.
+                    description: Which connections a port accepts.
                     enum:
                     - "Off"
                     - Prefer
@@ -740,46 +764,45 @@ spec:
                     type: string
                   secretName:
                     description: |-
-                      Secret of your own in the same namespace with `tls.crt`, `tls.key` and `ca.crt`, as `kvasir cert node` makes
-                      them. All nodes take the same; they see within two minutes that it changed. Its key `levels` says which
-                      connections the ports take: both kinds without it.
+                      Your own Secret in the same namespace, with `tls.crt`, `tls.key` and `ca.crt` as written by `kvasir cert
+                      node`. All nodes share it and load changes within two minutes. Its optional key `levels` sets the TLS level
+                      of each port; by default ports accept both plaintext and TLS.
                     maxLength: 253
                     minLength: 1
                     type: string
                 type: object
                 x-kubernetes-validations:
-                - message: "a Secret of your own brings its names and levels: leave out peers, clients, extraNames and issuerRef, or secretName"
+                - message: "secretName cannot be combined with peers, clients, extraNames or issuerRef: the Secret defines the names and TLS levels itself"
                   rule: "!has(self.secretName) || !(has(self.issuerRef) || has(self.peers) || has(self.clients) || has(self.extraNames))"
               topology:
                 default:
                   allowMultipleNodesPerWorker: false
                   racks: []
-                description: Racks, and which workers they are.
+                description: Racks, and the placement of pods on Kubernetes nodes.
                 properties:
                   allowMultipleNodesPerWorker:
                     default: false
                     description: |-
-                      Take two nodes on one worker. Copies of a key never share a worker all the same, so this
-                      needs as many workers as copies; meant for trials. Of the nodes on one worker an eviction takes one; to drain
-                      it of all: `kubectl drain WORKER --disable-eviction --pod-selector=kvasir.dev/cluster=NAME`.
+                      Allow several Kvasir nodes on one Kubernetes node; intended for testing. Replicas of a key still never share
+                      a Kubernetes node, so each replica needs one. Eviction removes only one of the pods that share a Kubernetes
+                      node; to drain all, run `kubectl drain NODE --disable-eviction --pod-selector=kvasir.dev/cluster=NAME`.
                     type: boolean
                   racks:
                     default: []
                     description: |-
-                      Racks; the nodes are spread over them evenly. Without any there is one, `default`, in the
-                      one data center. Where racks are added or removed nodes come in the ones that have too few
-                      and leave those that have too many, one after the other, each with what it stores.
+                      Racks over which the nodes are spread evenly. If empty, there is a single rack named `default`. When racks
+                      are added or removed, nodes and their data migrate one at a time.
                     items:
-                      description: "One rack: a StatefulSet of its own."
+                      description: A rack, which runs as one StatefulSet.
                       properties:
                         datacenter:
                           default: dc1
-                          description: The data center that it belongs to. It cannot change.
+                          description: Data center of the rack. Immutable.
                           maxLength: 40
                           minLength: 1
                           type: string
                         name:
-                          description: Name; part of the names of its pods. Another name is another rack.
+                          description: Name of the rack, used in pod names. Renaming a rack replaces it with a new one.
                           maxLength: 11
                           minLength: 1
                           pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -788,11 +811,11 @@ spec:
                           additionalProperties:
                             type: string
                           default: {}
-                          description: Only workers with these labels.
+                          description: Restricts the rack to Kubernetes nodes with these labels.
                           maxProperties: 16
                           type: object
                         resources:
-                          description: CPU and memory of its nodes; when absent, as `spec.resources` says.
+                          description: CPU and memory of the rack's nodes. Defaults to `spec.resources`.
                           properties:
                             limits:
                               additionalProperties:
@@ -802,8 +825,8 @@ spec:
                               default:
                                 memory: 1Gi
                               description: >-
-                                What it may use at most. A memory limit must leave room for the caches in
-                                `config`.
+                                Resource limits of the node container. The memory limit must allow for the
+                                caches set in `spec.config`.
                               maxProperties: 8
                               type: object
                             requests:
@@ -814,23 +837,25 @@ spec:
                               default:
                                 cpu: 250m
                                 memory: 512Mi
-                              description: What the scheduler sets aside.
+                              description: Resources that the scheduler reserves for the node container.
                               maxProperties: 8
                               type: object
                           type: object
                         storage:
-                          description: The volumes of its nodes, where they differ from `spec.storage`.
+                          description: Overrides `spec.storage` for the rack's nodes.
                           properties:
                             size:
-                              description: Size of each volume. It may grow; volumes that are larger stay as they are.
+                              description: >-
+                                Size of each volume in the rack. Increasing it expands the volumes; larger
+                                volumes are left unchanged.
                               maxLength: 32
                               pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi|E|Ei)?$
                               x-kubernetes-int-or-string: true
                               x-kubernetes-validations:
-                              - message: storage.size is at least 64Mi
+                              - message: storage.size must be at least 64Mi
                                 rule: quantity(string(self)).compareTo(quantity('64Mi')) >= 0
                             storageClassName:
-                              description: Class of the volumes. It cannot change.
+                              description: StorageClass of the rack's volumes. Immutable.
                               maxLength: 253
                               minLength: 1
                               type: string
@@ -838,17 +863,17 @@ spec:
                         weight:
                           default: 100
                           description: |-
-                            Share of the data that its nodes hold, relative to those of other racks in the data center: 200 is twice
-                            what 100 is. It cannot change.
+                            Relative share of data for each node of the rack: a node with weight 200 holds twice as much as one with 100
+                            in the same data center. Immutable.
                           format: int32
                           maximum: 10000.0
                           minimum: 1.0
                           type: integer
                         zone:
                           default: ""
-                          description: >-
-                            Only workers with this `topology.kubernetes.io/zone`; empty for any. It cannot
-                            change.
+                          description: |-
+                            Restricts the rack to Kubernetes nodes with this `topology.kubernetes.io/zone`. If empty, any zone.
+                            Immutable.
                           maxLength: 63
                           type: string
                       required:
@@ -861,13 +886,13 @@ spec:
                     x-kubernetes-list-type: map
                 type: object
                 x-kubernetes-validations:
-                - message: "a rack cannot be given another data center, zone or weight: remove it and add one of another name"
+                - message: "a rack's data center, zone and weight cannot change: replace it with a rack of a different name"
                   rule: >-
                     oldSelf.racks.all(o, self.racks.all(r, r.name != o.name || (r.datacenter ==
                     o.datacenter && r.zone == o.zone && r.weight == o.weight))) && ((size(self.racks) ==
                     0) == (size(oldSelf.racks) == 0) || (self.racks.all(r, r.name != 'default' ||
                     r.zone == '') && oldSelf.racks.all(o, o.name != 'default' || o.zone == '')))
-                - message: "the storageClassName of a rack cannot change: volumes do not move between classes; remove the rack and add one of another name"
+                - message: "a rack's storageClassName cannot change, because volumes cannot move between classes: replace it with a rack of a different name"
                   rule: "oldSelf.racks.all(o, self.racks.all(r, r.name != o.name || (has(r.storage) && has(r.storage.storageClassName) ? r.storage.storageClassName : '') == (has(o.storage) && has(o.storage.storageClassName) ? o.storage.storageClassName : '')))"
               updateStrategy:
                 default:
@@ -879,14 +904,16 @@ spec:
                 properties:
                   minReadySeconds:
                     default: 10
-                    description: Seconds that a replaced node must be ready before the next one goes.
+                    description: Seconds that a restarted node must be ready before the next one is restarted.
                     format: int32
                     maximum: 3600.0
                     minimum: 0.0
                     type: integer
                   type:
                     default: RollingUpdate
-                    description: Who replaces them.
+                    description: |-
+                      With RollingUpdate, the operator replaces outdated pods one at a time while the ring is healthy. With
+                      OnDelete, a pod is updated only when you delete it.
                     enum:
                     - RollingUpdate
                     - OnDelete
@@ -902,29 +929,31 @@ spec:
             - message: "nodes must be at least the sum of the replication factors: raise nodes, or lower a factor before the cluster is created"
               rule: self.nodes >= self.replication.factors.map(f, f.factor).sum()
             - message: >-
-                every data center in replication.factors needs a rack in topology.racks that
-                names it; without racks there is one data center
+                every data center in replication.factors needs a rack in topology.racks;
+                without racks, only one data center is allowed
               rule: "size(self.topology.racks) == 0 ? size(self.replication.factors) == 1 : self.replication.factors.all(f, self.topology.racks.exists(r, r.datacenter == f.datacenter))"
-            - message: every rack names a data center that stands in replication.factors
+            - message: every rack's data center must be listed in replication.factors
               rule: >-
                 self.topology.racks.all(r, self.replication.factors.exists(f, f.datacenter ==
                 r.datacenter))
-            - message: "without users whoever reaches the Redis port could read and write everything: set access.secretName, or clientService.redis to false"
+            - message: "the Redis port requires access control, or anyone who reaches it could read and write all data: set access.secretName, or set clientService.redis to false"
               rule: "!self.clientService.redis || has(self.access)"
-            - message: "tls cannot be taken away, since nodes with and without certificates would refuse each other: set tls.peers and tls.clients to Off"
+            - message: "tls cannot be removed, because nodes with and without certificates would reject each other: set tls.peers and tls.clients to Off instead"
               rule: "!has(oldSelf.tls) || has(oldSelf.tls.secretName) || has(self.tls)"
-            - message: "nodes with certificates of different authorities would refuse each other: set tls.peers to Prefer first, and tls.secretName once status.tls says so"
+            - message: "nodes with certificates from different CAs would reject each other: set tls.peers to Prefer first, wait until status.tls shows it, then set tls.secretName"
               rule: "!has(oldSelf.tls) || has(oldSelf.tls.secretName) || !has(self.tls) || !has(self.tls.secretName) || (has(oldSelf.tls.peers) && oldSelf.tls.peers != 'Require')"
           status:
-            description: What is, as the operator last saw it.
+            description: State of the cluster as last observed by the operator.
             properties:
               clusterID:
-                description: Identity of the cluster, from the moment it was formed.
+                description: Unique ID of the cluster, assigned when it is formed.
                 maxLength: 36
                 type: string
               conditions:
                 default: []
-                description: What holds, with reasons.
+                description: |-
+                  The conditions `Ready`, `Available`, `Progressing`, `Degraded`, `Initialized`, `Valid`, `Paused`,
+                  `RebalancePending` and `RepairOverdue`.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -977,44 +1006,46 @@ spec:
                 x-kubernetes-list-type: map
               nodeStatuses:
                 default: []
-                description: One row for each node, by node id.
+                description: Status of each node, ordered by node ID.
                 items:
-                  description: >-
-                    One node. Written when something in it changes; it holds nothing that changes
-                    by itself.
+                  description: Status of one node.
                   properties:
                     awaySince:
                       description: |-
-                        Since when its peers do not hear it; kept after a long absence until all that it has was
-                        compared with the others.
+                        Time since which the node has been considered down. After a long outage, it stays set until the node is
+                        repaired.
                       format: date-time
                       type: string
                     machine:
-                      description: The machine that the cluster document names for it; empty when it is no member.
+                      description: >-
+                        Machine recorded for the node in the cluster document. Empty if the node is not
+                        a member.
                       maxLength: 253
                       type: string
                     nodeID:
-                      description: "Its identity: written on its volume."
+                      description: ID of the node, stored on its volume.
                       maxLength: 36
                       type: string
                     partitions:
-                      description: Partition replicas that it owns.
+                      description: Number of partition replicas that the node owns.
                       format: int32
                       type: integer
                     pod:
-                      description: Its pod; empty when no pod shows this identity.
+                      description: Name of the node's pod. Empty if no pod is known for this node ID.
                       maxLength: 63
                       type: string
                     podUID:
-                      description: UID of the pod.
+                      description: UID of the node's pod.
                       maxLength: 64
                       type: string
                     rack:
-                      description: Its rack.
+                      description: Rack of the node.
                       maxLength: 63
                       type: string
                     state:
-                      description: What it is and how it is.
+                      description: >-
+                        Up, Suspect or Down for a member, as seen by its peers. Outside for a running
+                        node that is not a member.
                       enum:
                       - Up
                       - Suspect
@@ -1022,19 +1053,21 @@ spec:
                       - Outside
                       type: string
                     version:
-                      description: Version of its program.
+                      description: Kvasir version of the node.
                       maxLength: 64
                       type: string
                     volumeUID:
-                      description: UID of the claim of its volume.
+                      description: UID of the node's PVC.
                       maxLength: 64
                       type: string
                     worker:
-                      description: The worker that the pod runs on.
+                      description: Kubernetes node on which the pod runs.
                       maxLength: 253
                       type: string
                     workerGoneSince:
-                      description: Since when its worker is gone for good, and no other can use its volume.
+                      description: >-
+                        Time since which the pod's Kubernetes node has not existed and no other has
+                        been able to mount its volume.
                       format: date-time
                       type: string
                   required:
@@ -1056,96 +1089,100 @@ spec:
                 x-kubernetes-list-type: map
               nodes:
                 default: 0
-                description: Pods that exist.
+                description: Number of existing pods.
                 format: int32
                 type: integer
               observedGeneration:
-                description: The generation of the spec that all of this was computed from.
+                description: The `metadata.generation` that this status reflects.
                 format: int64
                 type: integer
               operation:
                 description: >-
-                  The one change of the topology that is under way, written before anything is
-                  done.
+                  The operation in progress. The operator records it here before acting, and runs
+                  one at a time.
                 properties:
                   baseEpoch:
                     default: 0
-                    description: Epoch of the document that it began on; 0 before there is one.
+                    description: >-
+                      Epoch of the cluster document when the operation started; 0 before the cluster
+                      is formed.
                     format: int64
                     type: integer
                   doneEpoch:
-                    description: Epoch in which the document recorded it as done.
+                    description: Epoch at which the cluster document recorded the operation as done.
                     format: int64
                     type: integer
                   id:
-                    description: "Its id: that of the operation posted to the nodes, where one is posted."
+                    description: ID of the operation. An operation submitted to the nodes has the same ID there.
                     maxLength: 64
                     minLength: 1
                     type: string
                   layout:
                     default: ""
-                    description: "Repair: hash of the members and of how much each owned when it began."
+                    description: For Repair, the hash of the members and their shares when the repair started.
                     maxLength: 16
                     type: string
                   machine:
                     default: ""
-                    description: "Relocate: the machine it runs on now."
+                    description: For Relocate, the machine on which the node now runs.
                     maxLength: 253
                     type: string
                   movedBytes:
-                    description: Bytes of keys and values that went to new owners.
+                    description: Bytes of keys and values transferred to new owners.
                     format: int64
                     minimum: 0.0
                     type: integer
                   movesDone:
-                    description: Those of them that have their new owner.
+                    description: Number of partition replicas that have reached their new owner.
                     format: int32
                     minimum: 0.0
                     type: integer
                   movesTotal:
-                    description: Copies of partitions that it moves, once the nodes have planned it.
+                    description: Number of partition replicas to move, once the nodes have planned the operation.
                     format: int32
                     minimum: 0.0
                     type: integer
                   nodeID:
                     default: ""
-                    description: The node that it is about; empty for Form.
+                    description: ID of the target node. Empty for Form.
                     maxLength: 36
                     type: string
                   pod:
                     default: ""
-                    description: Its pod.
+                    description: Pod of the target node.
                     maxLength: 63
                     type: string
                   podUID:
                     default: ""
-                    description: UID of the pod when it began.
+                    description: UID of the target pod when the operation started.
                     maxLength: 64
                     type: string
                   progressPercent:
-                    description: "Repair: how much is compared, in hundredths."
+                    description: For Repair, the percentage completed.
                     format: int32
                     maximum: 100.0
                     minimum: 0.0
                     type: integer
                   refusal:
                     default: ""
-                    description: >-
-                      Why the nodes refused it for good; empty when they did not. Other work goes on
-                      meanwhile.
+                    description: |-
+                      Why the nodes refused the operation with a non-retryable error; otherwise empty. Other reconciliation
+                      continues.
                     maxLength: 1024
                     type: string
                   replaces:
                     default: ""
-                    description: "Replace: the lost member whose copies are made anew on the node."
+                    description: >-
+                      For Replace, the ID of the lost member whose replicas are rebuilt on the target
+                      node.
                     maxLength: 36
                     type: string
                   startedAt:
-                    description: When it began.
+                    description: Start time of the operation.
                     format: date-time
                     type: string
                   step:
-                    description: How far it is.
+                    description: Current step of the operation.
                     enum:
                     - Requested
                     - Posted
@@ -1155,7 +1192,7 @@ spec:
                     - Volume
                     type: string
                   type:
-                    description: What is done.
+                    description: Type of the operation.
                     enum:
                     - Form
                     - Join
@@ -1168,19 +1205,19 @@ spec:
                     type: string
                   volume:
                     default: ""
-                    description: Claim of its volume.
+                    description: PVC of the target node.
                     maxLength: 253
                     type: string
                   volumeUID:
                     default: ""
-                    description: UID of the claim when it began.
+                    description: UID of the target PVC when the operation started.
                     maxLength: 64
                     type: string
                   withoutData:
                     default: false
                     description: |-
-                      No data moves. Join: others join right after it, and the last one takes the data of all in one
-                      go. Leave: the node has none.
+                      True if the operation moves no data. For Join, more nodes follow and the last join moves the data for all of
+                      them. For Leave, the node owns no data.
                     type: boolean
                 required:
                 - id
@@ -1190,54 +1227,58 @@ spec:
                 type: object
               phase:
                 default: ""
-                description: One word for people; programs read the conditions.
+                description: >-
+                  One-word summary of the cluster's state, for display. Programs should read
+                  `conditions`.
                 maxLength: 32
                 type: string
               readyNodes:
                 default: 0
-                description: Pods that are ready and members of the ring.
+                description: Number of pods that are ready and members of the ring.
                 format: int32
                 type: integer
               repair:
-                description: When all replicas were compared last.
+                description: Record of the last full repair.
                 properties:
                   attemptedAt:
-                    description: When one was given up since then; it is asked for again.
+                    description: Time at which a later repair was abandoned. The operator retries it.
                     format: date-time
                     type: string
                   completedAt:
-                    description: When the last one came to its end, every pair of replicas compared.
+                    description: Completion time of the last repair that compared every pair of replicas.
                     format: date-time
                     type: string
                   layout:
                     default: ""
-                    description: "Hash of the members and of how much each owned then: another one calls for a new repair."
+                    description: >-
+                      Hash of the members and their shares at the last full repair. A different hash
+                      triggers a new repair.
                     maxLength: 16
                     type: string
                 type: object
               restore:
-                description: What became of `spec.restoreFrom`.
+                description: State of the restore requested by `spec.restoreFrom`.
                 properties:
                   backup:
-                    description: Name of the backup.
+                    description: Name of the backup selected for the restore.
                     maxLength: 255
                     type: string
                   completedAt:
-                    description: When it ended.
+                    description: Time at which the restore succeeded or failed.
                     format: date-time
                     type: string
                   keys:
-                    description: Keys that were restored.
+                    description: Number of keys restored.
                     format: int64
                     type: integer
                   message:
                     default: ""
-                    description: What it waits for, or why it failed and what to do.
+                    description: Why the restore is pending or failed, or warnings from a successful restore.
                     maxLength: 1024
                     type: string
                   phase:
                     default: Pending
-                    description: How far it is.
+                    description: Phase of the restore.
                     enum:
                     - Pending
                     - Running
@@ -1245,38 +1286,38 @@ spec:
                     - Failed
                     type: string
                   startedAt:
-                    description: When it began.
+                    description: Start time of the restore.
                     format: date-time
                     type: string
                   valueBytes:
-                    description: Bytes of their values.
+                    description: Total size of the restored values, in bytes.
                     format: int64
                     type: integer
                 type: object
               ring:
-                description: The cluster document, as most nodes have it.
+                description: Summary of the latest cluster document reported by the nodes.
                 properties:
                   balanced:
                     default: ""
                     description: |-
-                      Hash of the members, their machines and how much each owned after the last change that moved
-                      data to its end: only another one can call for a rebalance.
+                      Hash of the members, their machines and their shares after the last completed data movement. A rebalance is
+                      considered only when the current hash differs.
                     maxLength: 16
                     type: string
                   epoch:
-                    description: Number of the document.
+                    description: Epoch (version number) of the cluster document.
                     format: int64
                     type: integer
                   hash:
-                    description: Its hash.
+                    description: Hash of the cluster document.
                     maxLength: 64
                     type: string
                   members:
-                    description: Members that it names.
+                    description: Number of members in the cluster document.
                     format: int32
                     type: integer
                   partitions:
-                    description: Partitions that the ring is cut into.
+                    description: Number of partitions in the ring.
                     format: int32
                     type: integer
                 required:
@@ -1291,25 +1332,25 @@ spec:
                 maxLength: 256
                 type: string
               tls:
-                description: The certificates of the nodes, where the operator keeps them.
+                description: State of the node certificates, if the operator manages them.
                 properties:
                   authorityExpiresAt:
-                    description: Until when the authority is.
+                    description: Expiry time of the CA certificate.
                     format: date-time
                     type: string
                   clients:
-                    description: Which connections of clients are.
+                    description: Current TLS level for clients.
                     enum:
                     - "Off"
                     - Prefer
                     - Require
                     type: string
                   expiresAt:
-                    description: Until when the certificate is good; it is renewed a month before.
+                    description: Expiry time of the node certificate. It is renewed a month earlier.
                     format: date-time
                     type: string
                   peers:
-                    description: Which connections between nodes are taken now.
+                    description: Current TLS level between nodes.
                     enum:
                     - "Off"
                     - Prefer
@@ -1317,7 +1358,9 @@ spec:
                     type: string
                   waitsFor:
                     default: ""
-                    description: What the next step of a change waits for; empty when all is as wanted.
+                    description: >-
+                      What the next step of a TLS change is waiting for. Empty if no change is
+                      pending.
                     maxLength: 1024
                     type: string
                 required:
@@ -1328,18 +1371,18 @@ spec:
                 type: object
               updatedNodes:
                 default: 0
-                description: Pods that run what the spec asks for.
+                description: Number of pods that match the current spec.
                 format: int32
                 type: integer
               version:
                 default: ""
-                description: Version of the program that all ready nodes run; the lowest where they differ.
+                description: Kvasir version of the responding nodes; the lowest if they differ.
                 maxLength: 64
                 type: string
               volumeSize:
                 description: |-
-                  Size that the smallest volume asks for. The spec may be set back as far as this where volumes
-                  cannot grow.
+                  Requested size of the smallest PVC. If volumes cannot expand, `spec.storage.size` can be reverted down to
+                  this size.
                 maxLength: 32
                 pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi|E|Ei)?$
                 x-kubernetes-int-or-string: true
@@ -1349,16 +1392,16 @@ spec:
         title: KVCluster
         type: object
         x-kubernetes-validations:
-        - message: "metadata.name has at most 40 characters: the names of pods and their labels are made from it"
+        - message: "metadata.name must be at most 40 characters long: pod names and labels are derived from it"
           rule: size(self.metadata.name) <= 40
-        - message: "metadata.name begins with a letter and has only a-z, 0-9 and -: Services are named after it"
+        - message: "metadata.name must start with a letter and contain only a-z, 0-9 and -: Services are named after it"
           rule: self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
-        - message: "storage.size cannot shrink below what the volumes have (status.volumeSize): a volume never gets smaller"
+        - message: "storage.size must not be less than status.volumeSize: volumes cannot shrink"
           rule: >-
             quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0 || (has(self.status) && has(self.status.volumeSize) && quantity(string(self.spec.storage.size)).compareTo(quantity(string(self.status.volumeSize))) >= 0)
-        - message: "restoreFrom is for a new cluster, and this one is formed: create another KVCluster with it"
+        - message: "restoreFrom cannot be added after the cluster is formed: restore into a new KVCluster"
           rule: "!has(self.spec.restoreFrom) || has(oldSelf.spec.restoreFrom) || !has(oldSelf.status) || !has(oldSelf.status.clusterID)"
-        - message: "restoreFrom was carried out and never is again: leave it as it is or take it away; for another backup create another KVCluster"
+        - message: "restoreFrom cannot change after a successful restore: keep or remove it; to restore another backup, create a new KVCluster"
           rule: "!has(self.spec.restoreFrom) || !has(oldSelf.spec.restoreFrom) || !has(oldSelf.status) || !has(oldSelf.status.restore) || oldSelf.status.restore.phase != 'Succeeded' || self.spec.restoreFrom == oldSelf.spec.restoreFrom"
     served: true
     storage: true

@@ -1,7 +1,7 @@
 //! Bounds that every part of Kvasir agrees on.
 //!
 //! Client limits are checked at the edge, before a byte of the value is kept. Replication, repair
-//! and hand-back never refuse what was once accepted, so nothing here is applied to stored sets.
+//! and hinted handoff never refuse what was once accepted, so nothing here is applied to stored sets.
 
 /// Longest key, in bytes. Keys are any bytes; the shortest has one.
 pub const KEY_MAX_BYTES: usize = 4 * 1024;

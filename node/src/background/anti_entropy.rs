@@ -55,7 +55,7 @@ pub struct AntiEntropy {
     pub served: Rc<dyn Fn() -> u64>,
 }
 
-/// Why a comparison ended early. What was mended stays mended; it is tried again soon.
+/// Why a comparison ended early. What was repaired stays repaired; it is tried again soon.
 #[derive(Debug, thiserror::Error)]
 enum Ended {
     #[error("the peer is down")]
@@ -173,10 +173,10 @@ impl AntiEntropy {
                 self.repairs.through.fetch_add(1, Relaxed);
             }
         }
-        if tally.mended > 0 {
-            tracing::info!(peer = %job.peer, keys = tally.mended, bytes, "anti-entropy repaired replicas");
+        if tally.repaired > 0 {
+            tracing::info!(peer = %job.peer, keys = tally.repaired, bytes, "anti-entropy repaired replicas");
         }
-        self.repairs.mended.fetch_add(tally.mended, Relaxed);
+        self.repairs.repaired.fetch_add(tally.repaired, Relaxed);
         let compared: Vec<_> = exchange.compared().collect();
         let now_ms = self.repairs.now_ms();
         self.repairs.schedule().done(now_ms, job, (&compared, through), (tally, bytes));

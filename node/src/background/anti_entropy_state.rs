@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kvasir_core::admin_api::TreeStatus;
 use kvasir_core::id::NodeId;
-use kvasir_core::merkle::{Figures, Past, Round, Schedule, Scope, Tree};
+use kvasir_core::merkle::{Metrics, Past, Round, Schedule, Scope, Tree};
 use kvasir_core::ring::Partition;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -27,7 +27,7 @@ pub struct Repairs {
     /// Bytes of answers, heads of frames included.
     pub received_bytes: AtomicU64,
     /// Keys that changed on either side.
-    pub mended: AtomicU64,
+    pub repaired: AtomicU64,
     /// Comparisons that came to their end.
     pub through: AtomicU64,
     /// Comparisons that ended early.
@@ -36,7 +36,7 @@ pub struct Repairs {
 
 /// Everything at one instant.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct RepairFigures {
+pub struct RepairMetrics {
     /// There is a tree.
     pub on: bool,
     /// Nothing is compared until somebody resumes it.
@@ -44,7 +44,7 @@ pub struct RepairFigures {
     /// The requested round that runs, or the last one.
     pub round: Option<Round>,
     /// What the schedule knows.
-    pub known: Figures,
+    pub known: Metrics,
     /// Milliseconds since each partition was compared with all who own it too.
     pub ages: BTreeMap<Partition, u64>,
     /// Neighbours to be compared with first, each with the number of partitions to compare.
@@ -56,7 +56,7 @@ pub struct RepairFigures {
     /// Bytes of answers.
     pub received_bytes: u64,
     /// Keys that changed on either side.
-    pub mended: u64,
+    pub repaired: u64,
     /// Comparisons that came to their end.
     pub through: u64,
     /// Comparisons that ended early.
@@ -74,7 +74,7 @@ impl Repairs {
             asked: Notify::new(),
             sent_bytes: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
-            mended: AtomicU64::new(0),
+            repaired: AtomicU64::new(0),
             through: AtomicU64::new(0),
             failed: AtomicU64::new(0),
         }
@@ -102,7 +102,7 @@ impl Repairs {
     }
 
     /// Everything at this instant.
-    pub fn figures(&self) -> RepairFigures {
+    pub fn figures(&self) -> RepairMetrics {
         let (trees, tree) = (&self.trees, self.trees.tree());
         let schedule = self.schedule();
         let load = |count: &AtomicU64| count.load(Relaxed);
@@ -120,7 +120,7 @@ impl Repairs {
                 spared_lookups: load(&trees.spared),
             },
         };
-        RepairFigures {
+        RepairMetrics {
             on: trees.is_on(),
             paused: schedule.is_paused(),
             round: schedule.round().cloned(),
@@ -130,7 +130,7 @@ impl Repairs {
             past: schedule.past().collect(),
             sent_bytes: load(&self.sent_bytes),
             received_bytes: load(&self.received_bytes),
-            mended: load(&self.mended),
+            repaired: load(&self.repaired),
             through: load(&self.through),
             failed: load(&self.failed),
             tree,

@@ -2,7 +2,7 @@
 //!
 //! One worker runs it. It scans a shelf (a hash range of the hint store) when its owners or entries
 //! have changed ([`Agenda`]). A fallback replica is sent to every owner of its partition and
-//! deleted once all of them have stored it under one version of the partition entry ([`HandBack`]).
+//! deleted once all of them have stored it under one version of the partition entry ([`Handoff`]).
 //! For a hint, this owner sends its own record. The receiver sets the rate: each response says how
 //! long to pause.
 //!
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
-use kvasir_core::hinted_handoff::HandBack;
+use kvasir_core::hinted_handoff::Handoff;
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::Durability;
 use kvasir_core::version::{Record, SiblingSet};
@@ -68,7 +68,7 @@ struct Pass<'a> {
     silent: RefCell<BTreeSet<NodeId>>,
     failed: Cell<bool>,
     gave: Cell<bool>,
-    copies: &'a RefCell<BTreeMap<TableKey, HandBack>>,
+    copies: &'a RefCell<BTreeMap<TableKey, Handoff>>,
 }
 
 impl HandingBack {
@@ -152,7 +152,7 @@ impl HandingBack {
         }
     }
 
-    /// One stand-in copy.
+    /// One fallback replica.
     async fn copy(&self, pass: &Pass<'_>, key: &TableKey, value: Bytes) -> Result<(), String> {
         let record = Record::decode_shared(&unstamped(&value).1).map_err(|e| e.to_string())?;
         let Some((route, owners)) = pass.owners(key) else { return Ok(()) };
@@ -234,7 +234,7 @@ impl HandingBack {
         if pass.silent.borrow().contains(&owner) {
             return false;
         }
-        let request = Request::HandBack {
+        let request = Request::Handoff {
             bucket: Bytes::copy_from_slice(key.bucket()),
             key: Bytes::copy_from_slice(key.key()),
             set: set.encode().into(),

@@ -11,8 +11,8 @@ pub mod reclaim;
 pub mod streaming;
 
 pub use anti_entropy::AntiEntropy;
-pub use anti_entropy_state::{RepairFigures, Repairs};
+pub use anti_entropy_state::{RepairMetrics, Repairs};
 pub use hinted_handoff::HandingBack;
 pub use merkle_scrub::TreeScrub;
-pub use reclaim::{ReclaimFigures, Reclaiming};
+pub use reclaim::{ReclaimMetrics, Reclaiming};
 pub use streaming::Copying;

@@ -51,7 +51,7 @@ const CHUNK: (usize, usize) = (256, 1 << 20);
 
 /// What reclaim did and waits for, for metrics and status.
 #[derive(Debug, Default)]
-pub struct ReclaimFigures {
+pub struct ReclaimMetrics {
     /// Dead sets that the last pass saw in the partitions that this node led.
     pub seen: AtomicU64,
     /// Sets, or keys with rows, in batches that wait.
@@ -61,7 +61,7 @@ pub struct ReclaimFigures {
     held: Mutex<BTreeMap<NodeId, Hold>>,
 }
 
-impl ReclaimFigures {
+impl ReclaimMetrics {
     /// Who holds up what could be erased, and why.
     pub fn held_up_by(&self) -> BTreeMap<NodeId, Hold> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -79,7 +79,7 @@ pub struct Reclaiming {
     /// Connections of the worker that runs this.
     pub peers: Rc<Peers>,
     /// What is told.
-    pub figures: Arc<ReclaimFigures>,
+    pub figures: Arc<ReclaimMetrics>,
     /// Tombstones younger than this stay.
     pub min_age: Duration,
     /// Pause between two passes.

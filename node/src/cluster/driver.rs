@@ -46,7 +46,7 @@
 //! - An operation whose moves wait for somebody says for whom in its `message` (`core/src/ring/waiting.rs`). One
 //!   that ends without its aim has failed and says why (`ending.rs`).
 //! - A replace is the word that a node is lost for good (`outgoing.rs`). It is planned on the table as it will be
-//!   once all that runs is over, and takes the lost node out of every plan (`takeover.rs`): its copies are made anew
+//!   once all that runs is over, and takes the lost node out of every plan (`takeover.rs`): its copies are rebuilt
 //!   whoever planned to move them, and what was to come to it goes to another heir, in the operation that planned
 //!   it. In step 1 of a move towards it the slot first goes back, in the same epoch. So a chain of lost successors
 //!   comes to its end, and so do a join or a leave beside it. What too few holders are left for is given up; a copy

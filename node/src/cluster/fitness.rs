@@ -26,7 +26,7 @@ fn twin(control: &Control) -> Option<Unfit> {
     Some(Unfit::Twin { boot, address: address.to_string() })
 }
 
-/// Why not even those copies are used that were made anew since the others were set aside.
+/// Why not even those copies are used that were rebuilt since the others were set aside.
 pub fn unfit_for_all(control: &Control) -> Option<Unfit> {
     if let Some(twin) = twin(control) {
         return Some(twin);

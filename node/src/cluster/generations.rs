@@ -3,7 +3,7 @@
 //!
 //! Rising does not depend on whether there is anything to reclaim, so that a carrier of any age is known
 //! to be old. A node that the others left behind by two sets its data aside: they went on without what
-//! it holds. It then begins as a new member does, and what it holds is made anew.
+//! it holds. It then begins as a new member does, and what it holds is rebuilt.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -1,15 +1,15 @@
-//! Has what this node lost made anew: posts a rebuild of the copies that are not whole, as anybody could by
+//! Has what this node lost rebuilt: posts a rebuild of the copies that are not whole, as anybody could by
 //! `POST /v1/operations`. The node itself does it, since nobody else knows which copies those are, and
 //! nobody knows better when its votes are recovered, before which no tenure may begin.
 //!
 //! Bounded: one rebuild of a node at a time, at most one post in [`PAUSE`]. What the node lost of partitions
 //! that it does not hold is dropped, so that it counts as damage no more.
 //!
-//! # How a copy is made anew
+//! # How a copy is rebuilt
 //!
 //! A node whose data is not to be trusted is rebuilt: each lost copy is replaced on its own node, C being its old
 //! tenure and D its new one, by the steps and the barrier of a replace. Pieces come from the fenced survivors
-//! through `background/streaming.rs`, which merges, syncs and vouches as for any copy; anti-entropy mends nothing in a
+//! through `background/streaming.rs`, which merges, syncs and vouches as for any copy; anti-entropy repairs nothing in a
 //! partition that moves, so both ends run one code.
 //!
 //! - **What is lost** is one number for a volume and the ranges that the engine lost. The number is the *floor*

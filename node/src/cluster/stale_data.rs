@@ -75,7 +75,7 @@ impl SetAside {
     }
 
     /// Why data of this node must not be used, as long as some of it counts: the document names the node
-    /// for a copy that was not made anew.
+    /// for a copy that was not rebuilt.
     pub fn reason(&self, document: Option<&Document>, me: NodeId) -> Option<String> {
         let finding = self.finding.borrow();
         let finding = finding.as_ref()?;

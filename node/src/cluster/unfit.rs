@@ -25,7 +25,7 @@ pub enum Unfit {
         /// Its peer address.
         address: String,
     },
-    /// The volume was put back to an older state, say, and copies on it that count were not made anew yet.
+    /// The volume was put back to an older state, say, and copies on it that count were not rebuilt yet.
     /// Passes when they are.
     #[error("{0}")]
     PutBack(String),

@@ -20,7 +20,7 @@ pub(super) fn speaks_0_5(version: &str) -> bool {
     is_from(version, 5)
 }
 
-/// Whether it knows what 0.6 brought: reads that compare the leaves of the hash trees.
+/// Whether it knows what 0.6 brought: reads that compare the leaves of the Merkle trees.
 pub(super) fn speaks_0_6(version: &str) -> bool {
     is_from(version, 6)
 }

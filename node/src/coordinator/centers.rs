@@ -35,7 +35,7 @@ use kvasir_core::version::SiblingSet;
 use tokio::time::{Instant, timeout_at};
 
 use super::fanout::{Answers, Asker, Stored};
-use super::hedge::Figures;
+use super::hedge::Metrics;
 use super::plan::Plan;
 use super::request::Durability;
 use super::worker::Coordinate;
@@ -185,7 +185,7 @@ impl Crossing {
         let in_time = timeout_at(asked + patience, &mut call).await.ok();
         let slow = in_time.is_none();
         if slow {
-            Figures::count(&figures.relays_given_up);
+            Metrics::count(&figures.relays_given_up);
             this.learned.note(forwarder, asked.elapsed());
             self.directly(others);
         }
@@ -202,7 +202,7 @@ impl Crossing {
                 let why = other.map_or_else(|why| why, unexpected);
                 tracing::debug!(%forwarder, ?why, "a forwarder failed");
                 if !slow {
-                    Figures::count(&figures.relays_given_up);
+                    Metrics::count(&figures.relays_given_up);
                     this.learned.note(forwarder, asked.elapsed());
                 }
                 this.missed(plan, forwarder, &why);
@@ -230,7 +230,7 @@ impl Crossing {
             }
         }
         if !slow && !enough && !left.is_empty() {
-            Figures::count(&self.this.learned.figures.relays_given_up);
+            Metrics::count(&self.this.learned.figures.relays_given_up);
             self.directly(&left);
         }
     }

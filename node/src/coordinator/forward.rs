@@ -26,7 +26,7 @@ use kvasir_core::quorum::{Level, Tally};
 use tokio::time::{Instant, timeout_at};
 
 use super::error::RequestError;
-use super::hedge::{Figures, PATIENCE};
+use super::hedge::{Metrics, PATIENCE};
 use super::plan::Plan;
 use super::request::KeyRequest;
 use super::wire::{Answer, Order};
@@ -136,7 +136,7 @@ pub(super) async fn any(
     if !request.is_write() {
         this.learned.begin();
     }
-    Figures::count(&this.learned.figures.forwarded);
+    Metrics::count(&this.learned.figures.forwarded);
     let mut plan = plan.clone();
     loop {
         let (error, told) = match each(this, &plan, (order, asked), deadline, retry).await? {

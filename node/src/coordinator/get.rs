@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use super::calm::Calm;
 use super::error::{RequestError, reached};
 use super::fanout::{Answers, Held};
-use super::hedge::{Figures, PATIENCE};
+use super::hedge::{Metrics, PATIENCE};
 use super::plan::Plan;
 use super::request::{Durability, GetOutcome, GetRequest};
 use super::seats::{LOOK, Seats};
@@ -147,7 +147,7 @@ async fn resolve(
         }
     }
     if !replies.agree() {
-        Figures::count(&this.learned.figures.differing);
+        Metrics::count(&this.learned.figures.differing);
     }
     // A set may have grown since its digest was told; then another replica is asked for what it had.
     for _ in 0..replies.len() {
@@ -205,7 +205,7 @@ async fn settle(
         lacking.dedup();
     }
     if !lacking.is_empty() && !this.planted.leaves_it_to_trees() {
-        lacking.iter().for_each(|_| Figures::count(&this.learned.figures.repairs));
+        lacking.iter().for_each(|_| Metrics::count(&this.learned.figures.repairs));
         let until = wait.then_some(deadline);
         match repair(this, plan, &set, (&lacking, &agreeing), again, until).await? {
             Ok(true) => {}

@@ -28,7 +28,7 @@ fn micros(took: Duration) -> u64 {
 
 /// Counters of all coordinators of a node.
 #[derive(Debug, Default)]
-pub struct Figures {
+pub struct Metrics {
     /// Reads for which one owner more than needed was asked, because the others were slow.
     pub hedged: AtomicU64,
     /// Reads that would have been, had the budget allowed it.
@@ -50,7 +50,7 @@ pub struct Figures {
     pub relays_given_up: AtomicU64,
 }
 
-impl Figures {
+impl Metrics {
     pub(super) fn count(counter: &AtomicU64) {
         counter.fetch_add(1, Relaxed);
     }
@@ -66,12 +66,12 @@ pub struct Learned {
     begun: Instant,
     epoch: Cell<u64>,
     /// Counters, shared by all workers.
-    pub figures: Arc<Figures>,
+    pub figures: Arc<Metrics>,
 }
 
 impl Learned {
     /// Nothing yet.
-    pub fn new(figures: Arc<Figures>) -> Rc<Self> {
+    pub fn new(figures: Arc<Metrics>) -> Rc<Self> {
         Rc::new(Self {
             speeds: RefCell::default(),
             tasks: RefCell::default(),
@@ -152,7 +152,7 @@ impl Learned {
     pub(super) fn may_hedge(&self) -> bool {
         let may = self.budget.borrow_mut().spend();
         let figures = &self.figures;
-        Figures::count(if may { &figures.hedged } else { &figures.hedges_withheld });
+        Metrics::count(if may { &figures.hedged } else { &figures.hedges_withheld });
         may
     }
 

@@ -61,7 +61,7 @@ use kvasir_core::version::{Step, Told};
 use tokio::time::Instant;
 
 pub use error::{RequestError, needs_0_3, needs_0_4};
-pub use hedge::{Figures, Learned};
+pub use hedge::{Learned, Metrics};
 pub use request::*;
 pub use worker::Coordinate;
 

@@ -5,7 +5,7 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvasir_core::hinted_handoff::Bench;
+use kvasir_core::hinted_handoff::Fallbacks;
 use kvasir_core::id::NodeId;
 use kvasir_core::list::name;
 use kvasir_core::quorum::{Level, LevelError, Tally};
@@ -198,10 +198,10 @@ impl Plan {
         asked.unwrap_or(self.settings.sloppy)
     }
 
-    /// Who may stand in for owners of the key: nodes that are held for alive.
-    pub fn bench(&self) -> Bench {
+    /// Who may stand in for owners of the key: nodes that are considered alive.
+    pub fn bench(&self) -> Fallbacks {
         let partition = self.route.partition;
-        Bench::new(&self.formed.ring, partition, |node| self.view.rank(node) == 0)
+        Fallbacks::new(&self.formed.ring, partition, |node| self.view.rank(node) == 0)
     }
 
     /// Whether this node holds a copy of the key that answers reads: then it coordinates.

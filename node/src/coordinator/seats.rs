@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kvasir_core::hinted_handoff::Bench;
+use kvasir_core::hinted_handoff::Fallbacks;
 use kvasir_core::id::NodeId;
 use kvasir_core::quorum::{LevelError, Progress, Tally};
 use kvasir_core::ring::Owner;
@@ -24,7 +24,7 @@ pub(super) const LOOK: Duration = Duration::from_millis(250);
 /// Who stands in for whom.
 pub(super) struct Seats {
     /// Absent where the request is strict.
-    bench: Option<Bench>,
+    bench: Option<Fallbacks>,
     owners: Vec<Owner>,
     /// Owner -> the first owner of its slot.
     slots: BTreeMap<NodeId, NodeId>,
@@ -130,7 +130,7 @@ impl Seats {
         Ok(called)
     }
 
-    /// Gives up who is silent and no longer held for alive, if somebody could stand in.
+    /// Gives up who is silent and no longer considered alive, if somebody could stand in.
     ///
     /// # Errors
     /// None in practice: the tally knows every node it waits for.

@@ -1,4 +1,4 @@
-//! Whether a part of the ring has changed: a text out of the sums of the hash trees there.
+//! Whether a part of the ring has changed: a text out of the sums of the Merkle trees there.
 //!
 //! In each partition a majority of the owners must have the same sum. A write that a majority acknowledged is then in it,
 //! since one of them has it and the others hold the same.

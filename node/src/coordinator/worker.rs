@@ -9,7 +9,7 @@ use kvasir_core::id::NodeId;
 use tokio::time::Instant;
 
 use super::error::RequestError;
-use super::hedge::{Figures, Learned};
+use super::hedge::{Learned, Metrics};
 use super::plan::Plan;
 use super::turn::Turn;
 use crate::peer::{Answer, CallError, Peers, Refusal, Reply, Request};
@@ -53,7 +53,7 @@ impl Coordinate {
     /// Counts a frame that takes a write to another data center.
     pub(super) fn count_crossing(&self, plan: &Plan, node: NodeId) {
         if plan.is_far(node) && plan.view.reachable(node).is_some() {
-            Figures::count(&self.learned.figures.crossings);
+            Metrics::count(&self.learned.figures.crossings);
         }
     }
 

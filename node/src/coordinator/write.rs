@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use super::error::{RequestError, reached};
 use super::fanout::{Answers, Asker, Stored};
-use super::hedge::Figures;
+use super::hedge::Metrics;
 use super::plan::Plan;
 use super::request::{Acks, Durability};
 use super::seats::{LOOK, Seats};
@@ -106,7 +106,7 @@ pub(super) async fn cover(
     for _ in 1..ROUNDS_MAX {
         let claims = above.filter(|_| order.over.is_some() && !this.planted.is(Bug::OneRound));
         let Some(Outranked { dots, stamp }) = claims else { return Ok(written) };
-        Figures::count(&this.learned.figures.covering_rounds);
+        Metrics::count(&this.learned.figures.covering_rounds);
         this.replica.hear(stamp);
         order.over = order.over.max(Some(stamp));
         if dots.is_empty() {
@@ -203,7 +203,7 @@ async fn round(
 ) -> Result<(Written, Stored), RequestError> {
     let Asked { level, sloppy, durability, deadline } = asked;
     let (mut plan, owned) = (plan.clone(), plan.owns());
-    // From here to the mint nothing is stored: a plan that is overtaken is made anew.
+    // From here to the mint nothing is stored: a plan that is overtaken is rebuilt.
     let (counting, applied) = loop {
         let mut tally = plan.tally(level)?;
         let seats = Seats::new(&plan, sloppy, false, &mut tally)?;
@@ -510,7 +510,7 @@ mod tests {
         let first = document();
         let owners: Vec<NodeId> = first.table[0].owners().map(|o| o.node).collect();
         let next = first.members.keys().find(|node| !owners.contains(node)).copied().unwrap();
-        // The second copy is on its way to the fourth member, and the third is made anew.
+        // The second copy is on its way to the fourth member, and the third is rebuilt.
         let mut second = first.child();
         let slots = second.table[0].slots.get_mut("dc1").unwrap();
         slots[1].state = SlotState::Copying(Successor { node: next, since: 2 });

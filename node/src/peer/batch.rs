@@ -24,7 +24,7 @@ pub struct Many<T> {
     pub keys: Vec<(Bytes, T)>,
 }
 
-/// What the owner that asks holds under a key, and the leaf of its hash tree at that time.
+/// What the owner that asks holds under a key, and the leaf of its Merkle tree at that time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
     /// Of the key and its neighbours.

@@ -60,7 +60,7 @@ pub enum Request {
     },
     /// Coordinate a client's request, which the coordinator room encoded.
     Coordinate(Bytes),
-    /// Merge this set into the stand-in copy of the key, in the place of an owner that is down.
+    /// Merge this set into the fallback replica of the key, in the place of an owner that is down.
     StandIn {
         /// The bucket, 1 to 255 bytes.
         bucket: Bytes,
@@ -71,7 +71,7 @@ pub enum Request {
         /// What the acknowledgement promises.
         durability: Durability,
     },
-    /// Send the set of the stand-in copy of the key.
+    /// Send the set of the fallback replica of the key.
     ReadStandIn {
         /// The bucket, 1 to 255 bytes.
         bucket: Bytes,
@@ -81,7 +81,7 @@ pub enum Request {
     /// Coordinate a client's request though no owner: none of them is reachable.
     CoordinateAsStandIn(Bytes),
     /// Merge what was kept for this owner into the record of the key, durably.
-    HandBack {
+    Handoff {
         /// The bucket, 1 to 255 bytes.
         bucket: Bytes,
         /// The key, 1 to 4,096 bytes.
@@ -116,7 +116,7 @@ pub enum Request {
         /// What the acknowledgement promises of all of them.
         durability: Durability,
     },
-    /// Send the sum of the hash tree over a part of the partition.
+    /// Send the sum of the Merkle tree over a part of the partition.
     Sum(Node),
     /// As [`Request::ReadDigests`], by the keyed hash of the trees instead of SHA-256. From 0.5 on.
     ReadKeyedDigests(Many<()>),
@@ -307,7 +307,7 @@ pub enum Refusal {
     /// The work began and its outcome is not known: it may be applied.
     #[error("the outcome is unknown: {0}")]
     Unknown(String),
-    /// The node keeps as many stand-in copies as it may. Another may stand in.
+    /// The node keeps as many fallback replicas as it may. Another may stand in.
     #[error("the node has reached its limit for fallback replicas (handoff.standins_max_bytes)")]
     StandInsFull,
     /// What the request carries was read or minted too long ago. Reading the store again helps.
@@ -375,7 +375,7 @@ impl Request {
             | Self::StandIn { .. }
             | Self::ReadStandIn { .. }
             | Self::CoordinateAsStandIn(_)
-            | Self::HandBack { .. }
+            | Self::Handoff { .. }
             | Self::Scan(_)
             | Self::Repair(_)
             | Self::Relay(_)
@@ -393,7 +393,7 @@ impl Request {
     /// for want of room.
     pub fn work(&self) -> Option<Work> {
         match self {
-            Self::HandBack { .. } => Some(Work::HandBack),
+            Self::Handoff { .. } => Some(Work::Handoff),
             Self::Repair(_) | Self::Reclaim(_) => Some(Work::Repair),
             Self::CopyRange { .. } => Some(Work::Stream),
             Self::Gossip(_) | Self::Ballot(_) | Self::FetchDocument { .. } | Self::MoveReport => {
@@ -447,7 +447,7 @@ impl Request {
             Self::StandIn { .. } => "stand_in",
             Self::ReadStandIn { .. } => "read_stand_in",
             Self::CoordinateAsStandIn(_) => "coordinate_as_stand_in",
-            Self::HandBack { .. } => "hand_back",
+            Self::Handoff { .. } => "hand_back",
             Self::Scan(_) => "scan",
             Self::Repair(_) => "repair",
             Self::Reclaim(_) => "reclaim",
@@ -479,7 +479,7 @@ impl Request {
             | Self::ReadDigest { bucket, key }
             | Self::StandIn { bucket, key, .. }
             | Self::ReadStandIn { bucket, key }
-            | Self::HandBack { bucket, key, .. } => {
+            | Self::Handoff { bucket, key, .. } => {
                 bounded("bucket", bucket, BUCKET_MAX_BYTES)?;
                 bounded("key", key, KEY_MAX_BYTES)?;
             }
@@ -632,7 +632,7 @@ mod tests {
             Request::Repair(Bytes::from_static(b"r")),
             Request::CopyRange { partition: Partition { k: 4, index: 3 }, since: 9, from: None },
             Request::MoveReport,
-            Request::HandBack {
+            Request::Handoff {
                 bucket: Bytes::from_static(b"b"),
                 key: Bytes::from_static(b"k"),
                 set: Bytes::from_static(b"set"),

@@ -93,7 +93,7 @@ impl Handler {
             Request::Gossip(_)
                 | Request::Ballot(_)
                 | Request::FetchDocument { .. }
-                | Request::HandBack { .. }
+                | Request::Handoff { .. }
                 | Request::Repair(_)
                 | Request::Reclaim(_)
                 | Request::CopyRange { .. }
@@ -123,7 +123,7 @@ impl Handler {
             Request::ReadStandIn { bucket, key } => {
                 Box::pin(self.read_stand_in(sent, &bucket, &key)).await
             }
-            Request::HandBack { bucket, key, set } => {
+            Request::Handoff { bucket, key, set } => {
                 Box::pin(self.take_back(sent, &bucket, &key, &set)).await
             }
             Request::Scan(scan) => Box::pin(self.scan(sent, scan, deadline)).await,
@@ -279,7 +279,7 @@ impl Handler {
         Ok(Reply::Scanned(scanned?))
     }
 
-    /// The sum of this node's hash tree over a part of a partition that it owns.
+    /// The sum of this node's Merkle tree over a part of a partition that it owns.
     async fn sum(&self, sent: Sent, part: Node) -> Result<Reply, Refusal> {
         let (_, route) = self.judged(sent, Duty::Answer).await?;
         let partition = route.partition;

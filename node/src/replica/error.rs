@@ -32,7 +32,7 @@ pub enum LocalError {
     /// is to be read first.
     #[error("the key holds a number, a hash or a set")]
     HoldsParts,
-    /// This node keeps as many stand-in copies as it may. Another may stand in.
+    /// This node keeps as many fallback replicas as it may. Another may stand in.
     #[error("this node has reached its limit for fallback replicas (handoff.standins_max_bytes)")]
     StandInsFull,
     /// What was to be merged was read or minted too long ago. Whoever sent it reads its store again.
@@ -42,7 +42,7 @@ pub enum LocalError {
         /// The generation of this node; 0 when it has none yet.
         own: u64,
     },
-    /// Stand-in copies of an earlier start are still being counted. A retry helps in a moment.
+    /// Fallback replicas of an earlier start are still being counted. A retry helps in a moment.
     #[error("the hint store is still being scanned after startup")]
     NotCounted,
     /// The volume has little room left, which is kept for deletes. Another node may store the value.

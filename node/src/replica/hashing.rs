@@ -8,7 +8,7 @@ use kvasir_core::version::{CodecError, Digest, Record};
 pub enum Hashing<'a> {
     /// What every version knows.
     Sha256,
-    /// That of the hash trees. Where the processor has no instructions for SHA-256, that took a tenth of a get of 200 B.
+    /// That of the Merkle trees. Where the processor has no instructions for SHA-256, that took a tenth of a get of 200 B.
     Keyed(&'a TreeKey),
 }
 

@@ -42,7 +42,7 @@ const CHUNK: (usize, usize) = (64, 1 << 20);
 /// First byte of a copy with a stamp; no record begins so.
 const STAMPED: u8 = 0x80;
 
-/// The stamp of a stand-in copy and its record, from what is stored.
+/// The stamp of a fallback replica and its record, from what is stored.
 pub fn unstamped(stored: &Bytes) -> (u64, Bytes) {
     let (stamp, record) = split_stamp(stored);
     (stamp, stored.slice(stored.len() - record.len()..))
@@ -168,7 +168,7 @@ impl StandIns {
         Ok(())
     }
 
-    /// The stand-in copy of a key; an empty set when none is held.
+    /// The fallback replica of a key; an empty set when none is held.
     ///
     /// # Errors
     /// [`LocalError::Read`], [`LocalError::Record`].
@@ -195,7 +195,7 @@ impl StandIns {
         self.store_copy(key, None, durability, mint).await
     }
 
-    /// Merges a set into the stand-in copy of a key, and tells what stands above it there without being
+    /// Merges a set into the fallback replica of a key, and tells what stands above it there without being
     /// covered by it. `stamp` is the generation of who read or minted it.
     ///
     /// # Errors

@@ -65,13 +65,13 @@ pub struct Shelves {
     copies_cap: Cap,
     hints_cap: Cap,
     generation: Arc<Generation>,
-    /// Stand-in copies refused at the cap.
+    /// Fallback replicas refused at the cap.
     pub copies_refused: AtomicU64,
     /// Hints dropped at the cap.
     pub hints_overflowed: AtomicU64,
     /// Hints dropped because they were too old.
     pub hints_expired: AtomicU64,
-    /// Stand-in copies that every owner stored.
+    /// Fallback replicas that every owner stored.
     pub copies_handed_back: AtomicU64,
     /// Hints whose owner caught up.
     pub hints_handed_back: AtomicU64,
@@ -117,7 +117,7 @@ impl Shelves {
         self.uncountable.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Whether stand-in copies may be held here: some are, or their count failed.
+    /// Whether fallback replicas may be held here: some are, or their count failed.
     pub fn may_hold_copies(&self) -> bool {
         self.held().0.entries > 0 || self.uncountable().is_some()
     }
@@ -151,7 +151,7 @@ impl Shelves {
         *books = Books { until, ..Books::default() };
     }
 
-    /// Stand-in copies and hints that are held.
+    /// Fallback replicas and hints that are held.
     pub fn held(&self) -> (Kind, Kind) {
         let books = self.books();
         (books.copies, books.hints)

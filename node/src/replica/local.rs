@@ -179,7 +179,7 @@ impl Replica {
         &self.store
     }
 
-    /// The hash tree of the engine's content.
+    /// The Merkle tree of the engine's content.
     pub fn trees(&self) -> &Arc<Trees> {
         &self.trees
     }

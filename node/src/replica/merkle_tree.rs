@@ -29,7 +29,7 @@ pub struct Trees {
     pub changes: AtomicU64,
     /// Chunks that were read from the data because nothing was known of them.
     pub rebuilt: AtomicU64,
-    /// Leaves that were found wrong though the tree vouched for them, and mended.
+    /// Leaves that were found wrong though the tree vouched for them, and repaired.
     pub wrong: AtomicU64,
     /// Chunks that were compared with the data.
     pub checked: AtomicU64,

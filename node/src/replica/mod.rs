@@ -31,7 +31,7 @@ pub use hint_store::StandIns;
 pub use hint_usage::{Shelf, Shelves};
 pub use local::{Minted, Order, Replica, Writes};
 pub use merkle_tree::{LookError, Trees};
-pub use move_stats::MoveFigures;
+pub use move_stats::MoveMetrics;
 pub use moving::Moving;
 pub use reclaim::Holder;
 pub use view::{Duty, Formed, Member, OtherVersion, Pass, View, Views};

@@ -71,7 +71,7 @@ pub struct Tally {
 
 /// What metrics say of moves.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct MoveFigures {
+pub struct MoveMetrics {
     /// Bytes and pieces that came.
     pub taken: (u64, u64),
     /// Bytes and pieces that went to others.
@@ -125,7 +125,7 @@ impl Tally {
     }
 
     /// What metrics say; `document` is the newest one.
-    pub fn figures(&self, document: Option<&Document>, me: NodeId) -> MoveFigures {
+    pub fn figures(&self, document: Option<&Document>, me: NodeId) -> MoveMetrics {
         let moving = document.into_iter().flat_map(|document| &document.table);
         let slots = moving.filter_map(|entry| Some(entry.moving()?.1)).fold((0, 0), |sum, slot| {
             let comes = slot.place().coming().is_some_and(|to| to.node == me);
@@ -133,7 +133,7 @@ impl Tally {
         });
         let read = |count: &AtomicU64| count.load(Relaxed);
         let traffic = |of: &Traffic| (read(&of.bytes), read(&of.pieces));
-        MoveFigures {
+        MoveMetrics {
             taken: traffic(&self.taking.traffic),
             given: traffic(&self.giving.traffic),
             rates: (self.taking.rate(), self.giving.rate()),

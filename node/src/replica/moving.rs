@@ -119,7 +119,7 @@ impl Moving {
     }
 }
 
-/// The copies of this node that must be made anew, of those that the document names it for: those of a
+/// The copies of this node that must be rebuilt, of those that the document names it for: those of a
 /// tenure that the volume forgot, and those of which the engine lost a part. Empty while nothing of this
 /// node is used, since then it is not known which.
 pub fn lost(view: &View, store: &Store) -> Vec<Lost> {

@@ -48,9 +48,9 @@ pub struct Member {
     pub lists_all: bool,
     /// It makes digests by [`Hashing::Keyed`](super::Hashing).
     pub keyed_digests: bool,
-    /// It compares copies by the leaves of the hash trees.
+    /// It compares copies by the leaves of the Merkle trees.
     pub tree_leaves: bool,
-    /// What it told last of its generation, its document and its stand-in copies.
+    /// What it told last of its generation, its document and its fallback replicas.
     pub report: Report,
     /// Boot and nonce of the process that carries its id.
     pub process: (u64, u64),

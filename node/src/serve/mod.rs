@@ -36,7 +36,7 @@ use tokio::task::{JoinHandle, LocalSet};
 use crate::cluster::IdentityError;
 use crate::config::Config;
 use crate::edge::bounds::{self, READERS};
-use crate::edge::http::connection_migration::Lending;
+use crate::edge::http::connection_migration::ConnectionMigration;
 use crate::faults::Faults;
 use crate::planted::Planted;
 use crate::shared::Shared;
@@ -213,7 +213,7 @@ fn open_aside(
 /// Starts a worker and waits until its ports are open, so that a taken port is an error of the start.
 fn spawn_worker(
     number: usize,
-    lending: Option<Lending<BoxedStream>>,
+    lending: Option<ConnectionMigration<BoxedStream>>,
     shared: Arc<Shared>,
     world: impl Fn(u64) -> World + Send + 'static,
 ) -> Result<thread::JoinHandle<()>, StartError> {

@@ -38,7 +38,7 @@ use crate::edge::access::failures::Port as Of;
 use crate::edge::admin::node::report;
 use crate::edge::bounds::{self, TooFewFiles};
 use crate::edge::http::api::Api;
-use crate::edge::http::connection_migration::Lending;
+use crate::edge::http::connection_migration::ConnectionMigration;
 use crate::edge::http::server::Server;
 use crate::edge::redis::{self, batching::Gather, info::About, run::Port};
 use crate::edge::settings::Settings;
@@ -176,7 +176,7 @@ pub fn open(
         pace: Arc::new(std::sync::Mutex::new(Pace::new(config.handoff.rate.0))),
         holder: Arc::new(Holder::new(replica.clone(), identity.boot)),
         reclaim: Arc::default(),
-        mending: AtomicBool::new(false),
+        repairing: AtomicBool::new(false),
         repairs,
         served: Arc::default(),
         moving: moving(&config, &files),
@@ -382,7 +382,7 @@ pub struct Worker {
     http: Box<dyn crate::world::Listener>,
     redis: Option<Box<dyn crate::world::Listener>>,
     peer: Box<dyn crate::world::Listener>,
-    lending: Option<Lending<BoxedStream>>,
+    lending: Option<ConnectionMigration<BoxedStream>>,
     shared: Arc<Shared>,
     world: World,
 }
@@ -407,7 +407,7 @@ impl Worker {
     }
 
     /// Has it lend connections to other workers, and take theirs. It must then run on a thread of its own.
-    pub(super) fn with(self, lending: Option<Lending<BoxedStream>>) -> Self {
+    pub(super) fn with(self, lending: Option<ConnectionMigration<BoxedStream>>) -> Self {
         Self { lending, ..self }
     }
 
@@ -437,7 +437,7 @@ impl Worker {
             started: Instant::now(),
             served: shared.served.clone(),
         });
-        let mending = mend(&shared, &world, &coordinate);
+        let repairing = mend(&shared, &world, &coordinate);
         let (config, stats) = (shared.config.clone(), shared.peer_stats.clone());
         let late_max = config.workers.late_max.0;
         let pressure = Pressure::new(bounds::shares(&config), late_max, shared.pressure.clone());
@@ -480,7 +480,7 @@ impl Worker {
         listener.drain(Instant::now() + grace).await;
         peers_task.abort();
         feeling.abort();
-        mending.iter().for_each(tokio::task::JoinHandle::abort);
+        repairing.iter().for_each(tokio::task::JoinHandle::abort);
     }
 }
 
@@ -525,14 +525,14 @@ fn taking_over(shared: &Arc<Shared>, world: &World, coordinate: &Coordinate) -> 
     }
 }
 
-/// Starts what mends replicas, on the first worker that asks: hand-back, the copies of partitions that move
+/// Starts what repairs replicas, on the first worker that asks: hinted handoff, the copies of partitions that move
 /// here, anti-entropy, the scrub of its tree.
 fn mend(
     shared: &Arc<Shared>,
     world: &World,
     coordinate: &Coordinate,
 ) -> Vec<tokio::task::JoinHandle<()>> {
-    if shared.mending.swap(true, Ordering::Relaxed) {
+    if shared.repairing.swap(true, Ordering::Relaxed) {
         return Vec::new();
     }
     let mut tasks = vec![tokio::task::spawn_local(taking_over(shared, world, coordinate).run())];

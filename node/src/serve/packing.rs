@@ -6,20 +6,20 @@ use std::time::Duration;
 
 use crate::config::Config;
 use crate::edge::bounds;
-use crate::edge::http::connection_migration::{self, Detached, Lending};
+use crate::edge::http::connection_migration::{self, ConnectionMigration, Detached};
 use crate::socket::Socket;
 use crate::tls::Accepted;
 use crate::world::BoxedStream;
 
 /// One for each worker, or none where connections stay with the worker that accepted them.
-pub fn lendings(config: &Config, workers: usize) -> Vec<Lending<BoxedStream>> {
+pub fn lendings(config: &Config, workers: usize) -> Vec<ConnectionMigration<BoxedStream>> {
     if !config.workers.pack || workers == 1 {
         return Vec::new();
     }
     let seats =
         connection_migration::seats(&bounds::http(config), config.http.requests_max as usize);
-    // The first worker mends replicas too: it is the last to become a host.
-    Lending::among(workers, seats, detach).into_iter().rev().collect()
+    // The first worker repairs replicas too: it is the last to become a host.
+    ConnectionMigration::among(workers, seats, detach).into_iter().rev().collect()
 }
 
 /// Takes a stream that a listener accepted from its thread. Any other is given back.

@@ -1,6 +1,6 @@
 //! What a node shows and believes, made from the files of its folder.
 //!
-//! Everything is made anew from changed files, the memory of earlier sessions included: a session that was begun under
+//! Everything is rebuilt from changed files, the memory of earlier sessions included: a session that was begun under
 //! an authority that is believed no more is not gone on with.
 
 use std::path::Path;

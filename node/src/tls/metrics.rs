@@ -57,7 +57,7 @@ impl End {
 
 /// Counts since the start.
 #[derive(Debug, Default)]
-pub struct Figures {
+pub struct Metrics {
     accepted: [[AtomicU64; ENDS.len()]; PORTS.len()],
     dialed: [AtomicU64; ENDS.len()],
     plain: [AtomicU64; PORTS.len()],
@@ -65,7 +65,7 @@ pub struct Figures {
     pub reload_failed: std::sync::atomic::AtomicBool,
 }
 
-impl Figures {
+impl Metrics {
     /// Counts an accepted connection.
     pub fn accepted(&self, port: Port, end: End) {
         self.accepted[port as usize][end as usize].fetch_add(1, Relaxed);

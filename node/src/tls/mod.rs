@@ -24,7 +24,7 @@ use tokio_rustls::TlsConnector;
 
 pub use encrypted::Encrypted;
 pub use files::TlsError;
-pub use metrics::{End, Figures, PORTS, Port};
+pub use metrics::{End, Metrics, PORTS, Port};
 pub use stream::Accepted;
 
 use crate::config::{TlsConfig, TlsLevel};
@@ -45,7 +45,7 @@ pub struct Tls {
     fell_back: AtomicBool,
     renewed: std::sync::Mutex<Option<SystemTime>>,
     /// What happened.
-    pub figures: Figures,
+    pub figures: Metrics,
 }
 
 /// What is in force, all from one reading of the folder.
@@ -115,7 +115,7 @@ pub struct Report {
 
 impl Report {
     /// Puts both together.
-    pub fn new(now: Summary, figures: &Figures) -> Self {
+    pub fn new(now: Summary, figures: &Metrics) -> Self {
         Self {
             now,
             begun: figures.all().collect(),
@@ -141,7 +141,7 @@ impl Tls {
             readings: Arc::default(),
             fell_back: AtomicBool::new(false),
             renewed: std::sync::Mutex::new(None),
-            figures: Figures::default(),
+            figures: Metrics::default(),
         })))
     }
 
@@ -166,7 +166,7 @@ impl Tls {
         Ok(true)
     }
 
-    /// Has connections to nodes that could not talk encrypted made anew from time to time.
+    /// Has connections to nodes that could not talk encrypted rebuilt from time to time.
     fn renew_plain_ones(&self, now: SystemTime) {
         let mut renewed = self.renewed.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let recent = renewed.and_then(|then| now.duration_since(then).ok());

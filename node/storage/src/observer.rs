@@ -1,4 +1,4 @@
-//! Who is told of every change, in apply order, so that derived state (the hash trees of
+//! Who is told of every change, in apply order, so that derived state (the Merkle trees of
 //! anti-entropy) is never rebuilt after a crash.
 //!
 //! The engine calls [`Observer::changed`] under the lock of the key, right after the change became

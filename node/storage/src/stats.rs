@@ -1,4 +1,4 @@
-//! Figures of a store: atomics inside, a plain copy outside.
+//! Metrics of a store: atomics inside, a plain copy outside.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

@@ -58,7 +58,7 @@ pub fn updated(seen: &Snapshot, pod: &PodSeen) -> bool {
     is_restarted && is_current(seen, &pod.rack, &pod.inputs)
 }
 
-/// Would the pod be made anew from what the spec says now? Not while its StatefulSet has an older template,
+/// Would the pod be rebuilt from what the spec says now? Not while its StatefulSet has an older template,
 /// as when the API server does not take the new one.
 pub fn would_update(seen: &Snapshot, pod: &PodSeen) -> bool {
     seen.sets.get(&pod.rack).is_some_and(|set| is_current(seen, &pod.rack, &set.inputs))

@@ -76,7 +76,7 @@ pub fn turn(seen: &Snapshot, view: &View, racks: &[RackPlan]) -> Turn {
     if let Some(refused) = journal.as_ref().filter(refused) {
         let (id, why) = (refused.id.clone(), refused.refusal.clone());
         turn.refusals.push(Refusal::OperationRefused { id, why });
-        // What mends it may be a change of the spec that is waiting to be rolled out.
+        // What repairs it may be a change of the spec that is waiting to be rolled out.
         match rollout::due(seen, view) {
             Ok(Some(restart)) => drop(go_on(seen, view, racks, restart, &mut turn)),
             Ok(None) => turn.operation = journal,
@@ -87,7 +87,7 @@ pub fn turn(seen: &Snapshot, view: &View, racks: &[RackPlan]) -> Turn {
         }
         return turn;
     }
-    if let Some(step) = journal.as_ref().and_then(|operation| mended(seen, operation)) {
+    if let Some(step) = journal.as_ref().and_then(|operation| repaired(seen, operation)) {
         return Turn { operation: journal, steps: vec![step], ..turn };
     }
     match journal {
@@ -116,7 +116,7 @@ pub fn turn(seen: &Snapshot, view: &View, racks: &[RackPlan]) -> Turn {
 
 /// A pod that does not run makes room for one of what the spec says now, whatever else is under way:
 /// that may wait for this very pod.
-fn mended(seen: &Snapshot, operation: &Operation) -> Option<Step> {
+fn repaired(seen: &Snapshot, operation: &Operation) -> Option<Step> {
     let pod = rollout::old_and_broken(seen)?;
     let is_at_it = operation.kind == OperationType::Restart && operation.pod == pod.name;
     let waits = is_at_it || super::shrinks(operation);

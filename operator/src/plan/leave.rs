@@ -216,7 +216,7 @@ fn gone(seen: &Snapshot, view: &View, operation: &Operation) -> Doing {
     Doing::Next(Operation { step: OperationStep::Verified, done_epoch: Some(epoch), ..last })
 }
 
-/// The pod that shows the identity, where it was made anew since the journal was written.
+/// The pod that shows the identity, where it was rebuilt since the journal was written.
 pub fn rebound(seen: &Snapshot, view: &View, operation: &Operation) -> Option<Operation> {
     let id = operation.node_id.parse().ok()?;
     let pod = view.pod_of(id)?;

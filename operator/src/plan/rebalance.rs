@@ -19,7 +19,7 @@ use super::{moves, replace};
 use crate::crd::{Operation, OperationStep, OperationType};
 use crate::snapshot::{PodSeen, Snapshot};
 
-/// How long a pod that is made anew may take until data is given out without it.
+/// How long a pod that is rebuilt may take until data is given out without it.
 const COMING: Duration = Duration::from_secs(120);
 
 /// A rebalance that is due; what stands against it.
@@ -43,7 +43,7 @@ pub fn due(seen: &Snapshot, view: &View) -> Result<Option<Operation>, Refusal> {
     Ok(Some(operation))
 }
 
-/// Is something not where it should be, and could the nodes mend it?
+/// Is something not where it should be, and could the nodes repair it?
 fn crooked(view: &View) -> bool {
     let apart = |copies: u32, datacenter: &str| {
         let here = owners(view).filter(|row| row.datacenter == datacenter);

@@ -83,7 +83,7 @@ fn came_back(seen: &Snapshot, view: &View) -> Option<Operation> {
 
 /// Did a repair of all that this member has come to its end just now? `next` is the journal as it will
 /// stand.
-pub fn mends(seen: &Snapshot, view: &View, next: Option<&Operation>, id: &str) -> bool {
+pub fn repairs(seen: &Snapshot, view: &View, next: Option<&Operation>, id: &str) -> bool {
     ended(seen, next).is_some_and(|was| {
         (was.node_id.is_empty() || was.node_id == id)
             && standing(seen, view, was) == Standing::Complete

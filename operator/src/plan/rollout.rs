@@ -2,7 +2,7 @@
 //! all its copies up, so that a bad template or a failure costs one pod.
 //!
 //! A pod whose container does not run costs nothing: it is replaced whatever the ring is like, so
-//! that a mended spec gets through without anyone deleting a pod by hand. So is one that runs, but is not
+//! that a repaired spec gets through without anyone deleting a pod by hand. So is one that runs, but is not
 //! ready and whose peers do not hear it: the ring is not healthy for as long as it stays.
 
 use std::time::Duration;

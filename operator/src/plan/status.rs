@@ -117,7 +117,7 @@ fn rows(seen: &Snapshot, view: &View, next: Option<&Operation>) -> Vec<NodeStatu
         let old = before.iter().find(|old| old.node_id == id);
         let made = member_row(seen, view, row, old);
         let away_since =
-            away_since(seen, &made, old).filter(|_| !repair::mends(seen, view, next, &id));
+            away_since(seen, &made, old).filter(|_| !repair::repairs(seen, view, next, &id));
         let worker_gone_since = lost_workers::since(seen, &made.pod, old);
         rows.insert(id, NodeStatus { away_since, worker_gone_since, ..made });
     }

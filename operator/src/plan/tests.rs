@@ -439,8 +439,8 @@ fn pods_are_replaced_one_at_a_time_and_only_while_all_copies_are_up() {
     assert_eq!(acts(&waiting), Vec::<&Step>::new());
     assert_eq!(holds(&waiting, condition::PROGRESSING), ("True", "RingNotHealthy"));
     one_down.pods[0].image = "k:1";
-    let mended = plan(&one_down.snapshot());
-    let [Step::DeletePod(pod)] = acts(&mended)[..] else { panic!("{:?}", mended.steps) };
+    let repaired = plan(&one_down.snapshot());
+    let [Step::DeletePod(pod)] = acts(&repaired)[..] else { panic!("{:?}", repaired.steps) };
     assert_eq!(pod.name, "demo-default-0", "what does not run goes first");
 }
 
@@ -475,7 +475,7 @@ fn no_pod_is_replaced_by_one_of_an_older_template() {
 }
 
 #[test]
-fn a_pod_that_runs_but_is_down_to_its_peers_is_replaced_by_a_mended_one() {
+fn a_pod_that_runs_but_is_down_to_its_peers_is_replaced_by_a_repaired_one() {
     let deaf = |number: usize, ready: bool| {
         let mut scene = Scene { image: "k:2", ..scene(3, 3) };
         scene.pods[number].ready = ready;

@@ -235,7 +235,7 @@ async fn a_new_cluster_begins_with_a_backup_and_restores_it_once() {
 }
 
 #[tokio::test]
-async fn a_restore_that_failed_is_tried_again_when_its_cause_is_mended() {
+async fn a_restore_that_failed_is_tried_again_when_its_cause_is_repaired() {
     let bench = Bench::new();
     bench.outcome(RESTORE, Outcome::Fails("there is no complete backup in s3://backups/demo"));
     bench.create(|spec| spec["restoreFrom"] = json!({"place": place()}));

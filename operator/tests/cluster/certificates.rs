@@ -142,7 +142,7 @@ async fn a_silent_node_holds_a_new_authority_up_and_one_without_a_process_does_n
 }
 
 #[tokio::test]
-async fn certificates_are_renewed_in_time_and_mended_when_all_is_expired() {
+async fn certificates_are_renewed_in_time_and_repaired_when_all_is_expired() {
     let bench = Bench::formed(|spec| spec["tls"] = json!({})).await;
     let first = held(&bench, "demo-tls", "tls.crt");
     let authority = held(&bench, "demo-authority", "ca.crt");

@@ -228,7 +228,7 @@ async fn a_node_that_left_keeps_its_pod_while_it_keeps_copies_for_others() {
 }
 
 #[tokio::test]
-async fn a_leaver_whose_pod_is_made_anew_meanwhile_still_goes() {
+async fn a_leaver_whose_pod_is_rebuilt_meanwhile_still_goes() {
     let bench = Bench::formed(|spec| spec["nodes"] = json!(4)).await;
     bench.world.nodes().moves_stand = true;
     nodes(&bench, 3);

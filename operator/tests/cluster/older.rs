@@ -71,7 +71,7 @@ async fn an_older_api_server_does_not_rewind_the_ring() {
     let after = document(&bench);
     assert!(after.epoch > before.epoch, "nothing is formed or put back");
     assert_eq!(bench.world.nodes().formed, 1);
-    // The member whose pod and volume were forgotten was made anew before anybody left.
+    // The member whose pod and volume were forgotten was rebuilt before anybody left.
     assert_eq!(summaries(&bench, OperationKind::Replace).len(), 1);
     assert_eq!(summaries(&bench, OperationKind::Leave).len(), 1);
 }

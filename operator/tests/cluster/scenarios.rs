@@ -41,7 +41,7 @@ async fn volumes_of_nodes_that_left_go_where_the_spec_says_so() {
 }
 
 #[tokio::test]
-async fn an_image_that_does_not_exist_costs_one_pod_and_mending_it_recovers() {
+async fn an_image_that_does_not_exist_costs_one_pod_and_repairing_it_recovers() {
     let bench = Bench::formed(|_| {}).await;
     bench.world.holds().missing_images.insert("kvasir:none".to_owned());
     bench.edit(|spec| spec["image"] = json!("kvasir:none"));
@@ -58,7 +58,7 @@ async fn an_image_that_does_not_exist_costs_one_pod_and_mending_it_recovers() {
 }
 
 #[tokio::test]
-async fn an_image_that_never_existed_is_mended_before_the_cluster_is_formed() {
+async fn an_image_that_never_existed_is_repaired_before_the_cluster_is_formed() {
     let bench = Bench::new();
     bench.world.holds().missing_images.insert("kvasir:none".to_owned());
     bench.create(|spec| spec["image"] = json!("kvasir:none"));
@@ -297,7 +297,7 @@ async fn a_pod_that_comes_up_on_another_worker_is_told_to_the_ring() {
 }
 
 #[tokio::test]
-async fn an_operation_that_the_nodes_refuse_for_good_does_not_hold_up_a_mended_spec() {
+async fn an_operation_that_the_nodes_refuse_for_good_does_not_hold_up_a_repaired_spec() {
     let bench = Bench::formed(|_| {}).await;
     let before = bench.world.nodes().document().unwrap().epoch;
     bench.world.nodes().refuses = Some("place_differs");

@@ -43,7 +43,7 @@ async fn members_come_and_are_replaced_while_a_pod_does_not_get_ready_again() {
 }
 
 #[tokio::test]
-async fn a_mended_spec_reaches_a_member_that_crashes_while_data_moves() {
+async fn a_repaired_spec_reaches_a_member_that_crashes_while_data_moves() {
     let bench = Bench::formed(|_| {}).await;
     bench.world.nodes().moves_stand = true;
     nodes(&bench, 4);

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use kvasir_tests::ledger::{append, cache, commit};
-use kvasir_tests::sim::{Script, Story, hunt};
+use kvasir_tests::sim::{Scenario, Script, hunt};
 use serde_json::{Value, json};
 
 /// So many stories together have done everything that nodes do.
@@ -42,7 +42,7 @@ struct Arguments {
     /// Stories in which nodes come and go, with a ledger of their own
     #[arg(long, conflicts_with_all = ["short", "reclaim", "centers"])]
     moves: bool,
-    /// Stories in which nothing but hash trees mends, with a ledger of their own
+    /// Stories in which nothing but Merkle trees repairs, with a ledger of their own
     #[arg(long, conflicts_with_all = ["short", "reclaim", "centers", "moves"])]
     trees: bool,
     /// Stories whose clients are those of Redis, with a ledger of their own
@@ -61,14 +61,14 @@ fn main() -> ExitCode {
     if arguments.seed.is_some() { one(&arguments) } else { many(&arguments) }
 }
 
-fn story(arguments: &Arguments) -> fn(u64) -> Story {
+fn story(arguments: &Arguments) -> fn(u64) -> Scenario {
     match kind(arguments) {
-        Some("reclaim") => Story::reclaiming,
-        Some("centers") => Story::centers,
-        Some("moves") => Story::moving,
-        Some("redis") => Story::redis,
-        Some(_) => Story::trees,
-        None => Story::random,
+        Some("reclaim") => Scenario::reclaiming,
+        Some("centers") => Scenario::centers,
+        Some("moves") => Scenario::moving,
+        Some("redis") => Scenario::redis,
+        Some(_) => Scenario::trees,
+        None => Scenario::random,
     }
 }
 
@@ -90,8 +90,8 @@ fn idle(arguments: &Arguments, found: &hunt::Hunt) -> Vec<String> {
         Some("trees" | "moves") => vec![],
         _ => found.work.missing().iter().map(ToString::to_string).collect(),
     };
-    let mended = found.work.done("keys mended by trees");
-    if arguments.trees && mended == 0 {
+    let repaired = found.work.done("keys mended by trees");
+    if arguments.trees && repaired == 0 {
         idle.push("no key was mended by trees".to_string());
     }
     if arguments.moves && found.moved == 0 {
@@ -105,7 +105,7 @@ fn idle(arguments: &Arguments, found: &hunt::Hunt) -> Vec<String> {
 
 fn one(arguments: &Arguments) -> ExitCode {
     let seed = arguments.seed.unwrap_or_default();
-    let mut story = if arguments.short { Story::short(seed) } else { story(arguments)(seed) };
+    let mut story = if arguments.short { Scenario::short(seed) } else { story(arguments)(seed) };
     if let Some(script) = &arguments.script {
         story.script = script.clone();
     }

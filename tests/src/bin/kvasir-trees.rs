@@ -1,5 +1,5 @@
-//! What the hash tree costs and what it saves, on real files: `writes` compares the throughput of writes with
-//! the tree on and off; `differences` lets two replicas of a million keys find and mend 300 differences and
+//! What the Merkle tree costs and what it saves, on real files: `writes` compares the throughput of writes with
+//! the tree on and off; `differences` lets two replicas of a million keys find and repair 300 differences and
 //! counts the bytes that would travel. `tests/run bench trees` runs both.
 
 use std::path::Path;
@@ -203,7 +203,7 @@ async fn differ(keys: u64) {
          equal replicas: {again} bytes in {:?}; tree: {memory} bytes",
         equal.elapsed()
     );
-    assert_eq!((tally.mended, rest.mended, rest.asks), (300, 0, 1));
+    assert_eq!((tally.repaired, rest.repaired, rest.asks), (300, 0, 1));
     assert!(bytes < 200_000 && took < Duration::from_secs(2));
     restart(one, dirs.0.path()).await;
     close(&other).await;

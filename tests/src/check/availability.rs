@@ -1,4 +1,4 @@
-//! Liveness (I12): once everything is mended and the cluster had its time, every operation succeeds.
+//! Liveness (I12): once everything is repaired and the cluster had its time, every operation succeeds.
 
 use super::history::{History, Outcome};
 use super::rules::Violation;

@@ -1,4 +1,4 @@
-//! What was superseded stays gone (I3), whoever counted towards a quorum: once everything was mended and handed
+//! What was superseded stays gone (I3), whoever counted towards a quorum: once everything was repaired and handed
 //! back, no read shows a value that an acknowledged write or delete had covered with its token.
 //!
 //! [`super::regular`] asks more, and of every read, but only where owners alone count. A delete without a token
@@ -16,7 +16,7 @@ pub fn settled(history: &History) -> Vec<Violation> {
     shown(history, |read| read.settled)
 }
 
-/// The same of all other reads that began at `from_ms` or later, when everything had been mended for long.
+/// The same of all other reads that began at `from_ms` or later, when everything had been repaired for long.
 pub fn calm(history: &History, from_ms: u64) -> Vec<Violation> {
     shown(history, |read| !read.settled && read.start_ms >= from_ms)
 }

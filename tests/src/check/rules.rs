@@ -70,7 +70,7 @@ pub enum Violation {
     },
     /// A read showed several values though the last write wins.
     Several { key: String, read: u64 },
-    /// Replicas hold different sets though everything was mended (I5).
+    /// Replicas hold different sets though everything was repaired (I5).
     Diverged {
         key: String,
         /// What each replica holds, by node.
@@ -94,7 +94,7 @@ pub enum Violation {
         /// The nodes named.
         named: Vec<String>,
     },
-    /// An operation failed though everything was mended long before (I12).
+    /// An operation failed though everything was repaired long before (I12).
     Refused {
         /// The operation.
         id: u64,
@@ -110,7 +110,7 @@ pub enum Violation {
         /// What it said.
         problem: Option<String>,
     },
-    /// A node serves no data though everything was mended long before (I12).
+    /// A node serves no data though everything was repaired long before (I12).
     NotServing {
         host: usize,
         /// Why its last start failed, if it did.
@@ -120,7 +120,7 @@ pub enum Violation {
     ServesLost { host: usize },
     /// More is held than its cap allows (I11).
     Exceeded(Measured),
-    /// Something that was asked for did not end though everything was mended long before (I12).
+    /// Something that was asked for did not end though everything was repaired long before (I12).
     Unfinished(String),
     /// A node, or the run itself, panicked.
     Panicked {
@@ -382,9 +382,9 @@ mod tests {
 
     const DEMAND: Demand = Demand { operations: 1, ok_percent: 50, settled_keys: 1 };
 
-    struct Story(History);
+    struct Scenario(History);
 
-    impl Story {
+    impl Scenario {
         fn push(
             &mut self,
             op: Kind,
@@ -430,8 +430,8 @@ mod tests {
         }
     }
 
-    fn story() -> Story {
-        Story(History::default())
+    fn story() -> Scenario {
+        Scenario(History::default())
     }
 
     #[test]

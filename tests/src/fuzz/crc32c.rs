@@ -1,4 +1,4 @@
-//! CRC-32C bit by bit, written from its definition: what mends an input must not share the code that
+//! CRC-32C bit by bit, written from its definition: what repairs an input must not share the code that
 //! checks it.
 
 /// The checksum of some bytes.

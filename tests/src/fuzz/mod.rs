@@ -3,7 +3,7 @@
 //!
 //! There is no instrumentation. Instead a target says in a word or two what it made of an input (its
 //! *outcome*: the error's name, how many things were read); an input with an outcome that was not seen
-//! before joins the pool that is mutated. Checksums are no wall: a target may mend an input, which
+//! before joins the pool that is mutated. Checksums are no wall: a target may repair an input, which
 //! happens to half of them. A panic is shrunk and printed as a file to be kept in the corpus.
 //!
 //! By default a fixed number of inputs from a fixed seed: what `cargo test` runs. `KVASIR_FUZZ_SECONDS`

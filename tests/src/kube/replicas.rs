@@ -13,7 +13,7 @@ use crate::check::replicas::{Held, converged, unique_dots};
 
 /// Keys of the load that are looked at.
 const SAMPLE: u32 = 200;
-/// Longest wait until hand-back and the comparison of replicas have mended what differs.
+/// Longest wait until hinted handoff and the comparison of replicas have repaired what differs.
 const PATIENCE: Duration = Duration::from_secs(180);
 
 /// Waits until all owners of keys of the load hold the same sets, and no dot names two writes. The load has

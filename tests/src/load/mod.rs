@@ -15,7 +15,7 @@ pub mod run;
 pub mod tally;
 
 pub use http::{Dial, HttpClient, PatientDial, TcpDial};
-pub use open::{Figures, Rate, Volley};
+pub use open::{Metrics, Rate, Volley};
 pub use patient::Patient;
 pub use plan::{Plan, Session, Step};
 pub use resp::RedisClient;

@@ -169,7 +169,7 @@ fn is_refusal(answer: &Answer) -> bool {
 
 /// Requests counted and timed.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Figures {
+pub struct Metrics {
     /// Requests that were meant to begin in a second.
     pub offered: f64,
     /// Of those, how many were served in time.
@@ -191,7 +191,7 @@ pub struct Figures {
     pub max: Duration,
 }
 
-impl Figures {
+impl Metrics {
     /// Over all shots that `which` takes and that were meant to begin in this time.
     pub fn of(
         shots: &[Shot],
@@ -229,7 +229,7 @@ impl Figures {
     }
 }
 
-impl fmt::Display for Figures {
+impl fmt::Display for Metrics {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { offered, good, late, refused, failed, not_sent, p50, p99, p999, max } = self;
         write!(
@@ -257,12 +257,12 @@ mod tests {
         shots.push(shot(501, 1, Outcome::Refused));
         shots.push(shot(1_000, 1, Outcome::Good));
         let second = (Duration::ZERO, Duration::from_secs(1));
-        let all = Figures::all(&shots, second);
+        let all = Metrics::all(&shots, second);
         assert_eq!((all.offered, all.good, all.late, all.refused), (1_002.0, 1_000.0, 1, 1));
         assert_eq!((all.p50.as_millis(), all.p99.as_millis()), (1, 900));
         assert_eq!(all.max, Duration::from_secs(5));
-        let reads = Figures::of(&shots, second, |shot| shot.read);
+        let reads = Metrics::of(&shots, second, |shot| shot.read);
         assert_eq!((reads.offered, reads.refused), (501.0, 0));
-        assert_eq!(Figures::all(&[], second), Figures::default());
+        assert_eq!(Metrics::all(&[], second), Metrics::default());
     }
 }

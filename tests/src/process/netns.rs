@@ -182,7 +182,7 @@ impl Network {
         )
     }
 
-    /// Packets that were dropped on their way to any node since the last mending.
+    /// Packets that were dropped on their way to any node since the last repairing.
     pub fn dropped(&self) -> u64 {
         let count = |line: &str| line.split_whitespace().next()?.parse::<u64>().ok();
         let at = |node| {

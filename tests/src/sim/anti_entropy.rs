@@ -1,20 +1,20 @@
-//! Stories in which nothing but hash trees mends.
+//! Stories in which nothing but Merkle trees repairs.
 
 use kvasir::planted::Planted;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::scenario::Story;
+use super::scenario::Scenario;
 use super::script::{Fault, Timed, drawn};
 
-impl Story {
+impl Scenario {
     /// Faults of every kind, one of which is certain to be in a story with the number of its place.
     pub const KINDS: [&str; 15] = [
         "crash", "pause", "slow", "disk", "full", "split", "oneway", "bridge", "swizzle",
         "weather", "clock", "swap", "wipe", "empty", "rewind",
     ];
 
-    /// A short story on three nodes without hand-back, hints and repair by reads. Reads do not write back, so
+    /// A short story on three nodes without hinted handoff, hints and repair by reads. Reads do not write back, so
     /// that a write that was not acknowledged may be seen once and not again.
     pub fn trees(seed: u64) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed ^ 0x7ee5);
@@ -58,8 +58,8 @@ mod tests {
     #[test]
     fn each_kind_has_its_stories_and_no_story_loses_two_volumes() {
         for seed in 0..60 {
-            let script = Story::trees(seed).script;
-            let wanted = Story::KINDS[seed as usize % Story::KINDS.len()];
+            let script = Scenario::trees(seed).script;
+            let wanted = Scenario::KINDS[seed as usize % Scenario::KINDS.len()];
             assert!(script.0.iter().any(|timed| timed.fault.kind() == wanted), "seed {seed}");
             assert!(script.0.iter().filter(|timed| timed.fault.spoils()).count() <= 1);
         }

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::scenario::Story;
+use super::scenario::Scenario;
 use super::script::{Fault, Script, Timed};
 
-impl Story {
+impl Scenario {
     /// Under a minute on five nodes, two of which are cut off from the others, twice: there, keys whose owners
     /// are all on the other side are kept by stand-ins alone.
     pub fn apart(seed: u64) -> Self {

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::scenario::Story;
+use super::scenario::Scenario;
 use super::script::{Fault, Script, Timed};
 
-impl Story {
+impl Scenario {
     /// Two minutes on six nodes in two data centers, three copies in each, under random faults, and once the
     /// link between them breaks. Even seeds read and write at a quorum in each of them, odd ones at a quorum
     /// of whichever data center was asked. No volume is lost: two in one data center would end its quorum.

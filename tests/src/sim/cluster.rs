@@ -321,7 +321,7 @@ impl Sim {
         }
     }
 
-    /// Mends every link.
+    /// Repairs every link.
     pub fn heal(&self) {
         self.weather.heal();
         for from in 0..self.hosts.len() {

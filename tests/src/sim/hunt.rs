@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use super::scenario::{Story, Told, tell};
+use super::scenario::{Scenario, Told, tell};
 use super::script::Script;
 use crate::check::{Violation, Work};
 
@@ -106,7 +106,7 @@ impl Hunt {
 }
 
 /// Tells one story; a panic anywhere in it counts as a violation.
-pub fn told(story: &Story) -> Told {
+pub fn told(story: &Scenario) -> Told {
     catch_unwind(AssertUnwindSafe(|| super::run(tell(story)))).unwrap_or_else(|panic| {
         let what = said(&*panic);
         Told { violations: vec![Violation::Panicked { host: usize::MAX, what }], ..Told::default() }
@@ -119,23 +119,23 @@ pub fn said(panic: &(dyn Any + Send)) -> String {
 }
 
 /// The story with the smallest script found that still breaks the same rule.
-pub fn shrunk(story: &Story, first: &Violation) -> Script {
+pub fn shrunk(story: &Scenario, first: &Violation) -> Script {
     story.script.shrunk(SHRINK_TRIALS, |script| {
-        let smaller = Story { script: script.clone(), ..story.clone() };
+        let smaller = Scenario { script: script.clone(), ..story.clone() };
         told(&smaller).violations.iter().any(|v| v.rule() == first.rule())
     })
 }
 
 /// The one line that repeats a failure.
-pub fn line(story: &Story) -> String {
-    let Story { word, seed, script, .. } = story;
+pub fn line(story: &Scenario) -> String {
+    let Scenario { word, seed, script, .. } = story;
     format!(
         "cargo run -p kvasir-tests --bin kvasir-soak -- {word}--seed {seed} --script '{script}'"
     )
 }
 
 /// Tells the stories of these seeds on all cores and shrinks those that fail. Ends early after three failures.
-pub fn hunt(seeds: impl Iterator<Item = u64>, story: impl Fn(u64) -> Story + Sync) -> Hunt {
+pub fn hunt(seeds: impl Iterator<Item = u64>, story: impl Fn(u64) -> Scenario + Sync) -> Hunt {
     let seeds: Vec<u64> = seeds.collect();
     let (next, hunt, begun) = (AtomicU64::new(0), Mutex::new(Hunt::default()), Instant::now());
     let threads = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
@@ -147,7 +147,7 @@ pub fn hunt(seeds: impl Iterator<Item = u64>, story: impl Fn(u64) -> Story + Syn
             let mut hunt = hunt.lock().expect("no thread panics with the lock");
             hunt.add(*seed, &told);
             if let (Some(script), Some((_, text))) = (smaller, hunt.failures.last_mut()) {
-                *text = format!("{text}\n  {}", line(&Story { script, ..story }));
+                *text = format!("{text}\n  {}", line(&Scenario { script, ..story }));
                 if hunt.failures.len() >= 3 {
                     next.store(u64::MAX / 2, Ordering::SeqCst);
                 }

@@ -28,6 +28,6 @@ pub mod weather;
 pub use cluster::{Sim, run};
 pub use processor::Costs;
 pub use ring::{Stored, owned};
-pub use scenario::{Story, Told};
+pub use scenario::{Scenario, Told};
 pub use script::{Fault, Script, Timed, Unsynced};
 pub use weather::{Conditions, Weather};

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::cluster::Sim;
-use super::scenario::Story;
+use super::scenario::Scenario;
 use super::script::{Fault, Script};
 use super::weather::Conditions;
 use crate::load::HttpClient;
@@ -20,7 +20,7 @@ use crate::load::http::Ask;
 /// Between two looks at an operation.
 const LOOK: Duration = Duration::from_secs(1);
 
-impl Story {
+impl Scenario {
     /// Three of five nodes are a cluster that becomes five and three again, is cut more finely meanwhile, and
     /// erases what was deleted as soon as it may; a join may be taken back first. Nodes crash, pause and are
     /// cut off; no volume is lost.

@@ -3,11 +3,11 @@
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::scenario::Story;
+use super::scenario::Scenario;
 use super::script::Script;
 use super::weather::Conditions;
 
-impl Story {
+impl Scenario {
     /// Five minutes on four nodes that erase what was deleted as soon as they may, while nodes crash and
     /// frames arrive up to ten minutes late. No volume is lost: a member that is out for good holds reclaim
     /// up for good.

@@ -3,11 +3,11 @@
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::scenario::Story;
+use super::scenario::Scenario;
 use super::script::{Fault, Script};
 use super::weather::Conditions;
 
-impl Story {
+impl Scenario {
     /// A minute on five nodes with a random script, and many clients on few keys: what a command reads and writes
     /// changes meanwhile. In one of four stories others may stand in for owners that are down.
     pub fn redis(seed: u64) -> Self {

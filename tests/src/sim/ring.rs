@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use hyper::Method;
-use kvasir::replica::MoveFigures;
+use kvasir::replica::MoveMetrics;
 use kvasir_core::id::NodeId;
 use kvasir_core::merkle::Node;
 use kvasir_core::ring::{Document, Partition, Sealed};
@@ -26,7 +26,7 @@ pub struct Stored {
     pub keys: u64,
     /// Bytes of keys and sets.
     pub bytes: u64,
-    /// The sum of the hash tree.
+    /// The sum of the Merkle tree.
     pub sum: u64,
 }
 
@@ -144,7 +144,7 @@ impl Sim {
     }
 
     /// What a host's node did for moves since its start; nothing where none runs.
-    pub fn moves(&self, host: usize) -> Option<MoveFigures> {
+    pub fn moves(&self, host: usize) -> Option<MoveMetrics> {
         let shared = self.hosts[host].inside.borrow().upgrade()?;
         let document = self.document(host)?;
         Some(shared.moving.tally.figures(Some(&document), shared.identity.node))

@@ -1,5 +1,5 @@
 //! One run: a cluster is formed, clients write and read while a script of faults goes on, everything is
-//! mended, and the history is judged.
+//! repaired, and the history is judged.
 //!
 //! Two phases, as in other simulators of this kind: safety under chaos, then liveness. After the faults
 //! end, the cluster has a while to be whole; from then on every operation must succeed. Then late frames
@@ -33,10 +33,10 @@ const COUNTING: u64 = 3;
 
 /// What is to be run.
 #[derive(Clone, Debug)]
-pub struct Story {
+pub struct Scenario {
     /// Seed of every choice outside the script.
     pub seed: u64,
-    /// The word by which `kvasir-soak` tells such a story; empty for those of [`Story::random`].
+    /// The word by which `kvasir-soak` tells such a story; empty for those of [`Scenario::random`].
     pub word: &'static str,
     /// Nodes.
     pub hosts: usize,
@@ -80,7 +80,7 @@ pub struct Story {
     pub skip_sync: Option<&'static str>,
 }
 
-impl Story {
+impl Scenario {
     /// Ten simulated minutes on five nodes, three copies, a random script.
     pub fn random(seed: u64) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed);
@@ -177,7 +177,7 @@ pub struct Told {
 }
 
 /// What its history must hold to count at all.
-fn demand(story: &Story) -> Demand {
+fn demand(story: &Scenario) -> Demand {
     Demand {
         operations: (story.chaos_ms / 1_000) as usize,
         ok_percent: story.least_ok(),
@@ -186,7 +186,7 @@ fn demand(story: &Story) -> Demand {
 }
 
 /// Runs a story to its end. Must be called inside [`super::run`].
-pub async fn tell(story: &Story) -> Told {
+pub async fn tell(story: &Scenario) -> Told {
     let begun = Instant::now();
     let mut stage = Stage::set(story).await;
     let plan = plan(story);
@@ -282,7 +282,7 @@ async fn check_count(stage: &mut Stage<'_>, tally: Rc<Tally>) {
     stage.violations.extend(tally.check(&servers, &by).await);
 }
 
-fn plan(story: &Story) -> Plan {
+fn plan(story: &Scenario) -> Plan {
     Plan {
         seed: story.seed,
         clients: story.clients,
@@ -295,7 +295,7 @@ fn plan(story: &Story) -> Plan {
     }
 }
 
-fn overlapped(story: &Story, history: &History, chaos_from: u64) -> usize {
+fn overlapped(story: &Scenario, history: &History, chaos_from: u64) -> usize {
     let faults = &story.script.0;
     let hit = history.operations.iter().filter(|o| {
         let meets = |at: u64, lasts: u64| {

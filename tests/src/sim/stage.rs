@@ -1,5 +1,5 @@
 //! The cluster of a story under its script: begins and ends faults as their time comes, starts again who ended
-//! by itself as a platform would, and looks at the replicas when all is mended.
+//! by itself as a platform would, and looks at the replicas when all is repaired.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::cluster::Sim;
 use super::faults::Ended;
-use super::scenario::Story;
+use super::scenario::Scenario;
 use super::script::{Fault, LATE_MS, Unsynced};
 use super::weather::Conditions;
 use crate::check::replicas::Held;
@@ -22,11 +22,11 @@ use crate::load::{Client, Plan, Recorder, settle, write_calmly};
 
 /// How long a client waits for an answer.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
-/// How long the cluster may take to be whole after everything was mended.
+/// How long the cluster may take to be whole after everything was repaired.
 const SETTLE: Duration = Duration::from_secs(30);
-/// How long anti-entropy may take to find and mend what differs.
+/// How long anti-entropy may take to find and repair what differs.
 const TREES_MEND: Duration = Duration::from_secs(20);
-/// How long operations on the ring may take after everything was mended.
+/// How long operations on the ring may take after everything was repaired.
 const MOVES_END: Duration = Duration::from_secs(300);
 /// How often the state of the faults is brought up to date.
 const STEP: Duration = Duration::from_millis(500);
@@ -41,7 +41,7 @@ pub(super) struct Looks {
 
 /// The cluster under its script.
 pub(super) struct Stage<'a> {
-    pub story: &'a Story,
+    pub story: &'a Scenario,
     pub sim: Sim,
     /// Faults under way, by their place in the script.
     active: BTreeSet<usize>,
@@ -61,7 +61,7 @@ pub(super) struct Stage<'a> {
 }
 
 impl<'a> Stage<'a> {
-    pub async fn set(story: &'a Story) -> Self {
+    pub async fn set(story: &'a Scenario) -> Self {
         let always = [
             "storage.memtable_bytes=64KiB",
             "storage.log_segment_bytes=64KiB",

@@ -102,7 +102,7 @@ impl Weather {
         self.0.borrow_mut().cut = links;
     }
 
-    /// Mends every link.
+    /// Repairs every link.
     pub fn heal(&self) {
         let mut state = self.0.borrow_mut();
         state.cut.clear();

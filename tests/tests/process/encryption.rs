@@ -146,7 +146,7 @@ fn each_file_that_cannot_be_used_is_reported_and_the_last_certificates_stay() {
         let folder = cluster.certificates(0);
         let mut broken = None;
         for name in ["tls.key", "ca.crt"] {
-            // The next is broken before the last is mended: the node never sees sound files between them.
+            // The next is broken before the last is repaired: the node never sees sound files between them.
             let sound = std::fs::read(folder.join(name)).expect("a file");
             std::fs::write(folder.join(name), "not PEM").expect("a file");
             if let Some((name, sound)) = broken.replace((name, sound)) {

@@ -4,7 +4,7 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use kvasir_tests::load::{Figures, HttpClient, Rate, TcpDial, Volley};
+use kvasir_tests::load::{HttpClient, Metrics, Rate, TcpDial, Volley};
 use kvasir_tests::process::{Cluster, run};
 use tokio::time::sleep;
 
@@ -41,7 +41,7 @@ fn a_server_that_stands_still_for_a_second_shows_as_a_second() {
         };
         let rate = Rate { per_s: 100.0, lasts: 3 * SECOND };
         let (shots, ()) = tokio::join!(volley.fire(0, rate, client), pause);
-        let figures = Figures::all(&shots, (Duration::ZERO, 3 * SECOND));
+        let figures = Metrics::all(&shots, (Duration::ZERO, 3 * SECOND));
         println!("a second of standstill at 100/s: {figures}");
         assert!(figures.max >= SECOND * 9 / 10, "{figures}");
         // Each of the hundred that were due in it waited for its end, half a second in the mean.
@@ -96,10 +96,10 @@ fn overloaded_nodes_refuse_early_and_recover() {
             shots = volley.fire(0, storm, client) => shots,
             () = watch => unreachable!("it watches for ever"),
         };
-        let during = Figures::all(&shots, (Duration::ZERO, 5 * SECOND));
+        let during = Metrics::all(&shots, (Duration::ZERO, 5 * SECOND));
         let calm = Rate { per_s: (peak / 10.0).max(10.0), lasts: 4 * SECOND };
         let shots = volley.fire(500_000, calm, client).await;
-        let recovered = Figures::all(&shots, (SECOND, 4 * SECOND));
+        let recovered = Metrics::all(&shots, (SECOND, 4 * SECOND));
         println!("peak of 48 clients {peak:.0}/s");
         println!("three times that: {during}");
         println!("afterwards, at a tenth: {recovered}");

@@ -1,4 +1,4 @@
-//! Anti-entropy alone: with hand-back, hints and repair by reads switched off, replicas converge after whatever
+//! Anti-entropy alone: with hinted handoff, hints and repair by reads switched off, replicas converge after whatever
 //! happened; a tree that is blind to tombstones is found out; at rest only sums travel.
 
 use std::time::Duration;
@@ -9,23 +9,23 @@ use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::check::Violation;
 use kvasir_tests::check::replicas::{self, Held};
 use kvasir_tests::load::http::Ask;
-use kvasir_tests::sim::{Sim, Story, hunt, run};
+use kvasir_tests::sim::{Scenario, Sim, hunt, run};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 /// Two stories for each kind of fault.
-const SEEDS: u64 = 2 * Story::KINDS.len() as u64;
+const SEEDS: u64 = 2 * Scenario::KINDS.len() as u64;
 
 #[test]
 fn replicas_converge_by_trees_alone_after_any_fault() {
     let seeds = std::env::var("KVASIR_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(SEEDS);
-    let found = hunt::hunt(0..seeds, Story::trees);
+    let found = hunt::hunt(0..seeds, Scenario::trees);
     found.assert_good();
     for other in ["copies handed back", "hints handed back", "read repairs"] {
         assert_eq!(found.work.done(other), 0, "{other}");
     }
     assert!(found.work.done("keys mended by trees") > 0);
-    for kind in Story::KINDS.iter().filter(|_| seeds >= SEEDS) {
+    for kind in Scenario::KINDS.iter().filter(|_| seeds >= SEEDS) {
         assert!(found.fired.contains_key(kind), "no {kind} in {} stories", found.stories);
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! `KVASIR_SEEDS` bounds how many seeds a quick look takes; `tests/run soak` takes more.
 
-use kvasir_tests::sim::{Story, hunt};
+use kvasir_tests::sim::{Scenario, hunt};
 
 /// How many of the seeds a run takes, 4 unless said.
 fn seeds() -> u64 {
@@ -12,7 +12,7 @@ fn seeds() -> u64 {
 
 #[test]
 fn random_stories_break_no_rule() {
-    let found = hunt::hunt(0..seeds(), Story::random);
+    let found = hunt::hunt(0..seeds(), Scenario::random);
     found.assert_good();
     assert!(found.least_overlap >= 20, "only {} % of some run met a fault", found.least_overlap);
     if found.stories >= 10 {
@@ -22,7 +22,7 @@ fn random_stories_break_no_rule() {
 
 #[test]
 fn stories_with_every_kind_of_fault_break_no_rule() {
-    let found = hunt::hunt(0..24, Story::random);
+    let found = hunt::hunt(0..24, Scenario::random);
     found.assert_good();
     assert!(found.least_overlap >= 20, "only {} % of some run met a fault", found.least_overlap);
     assert_eq!(found.work.missing(), vec![], "what was never done was never tried");
@@ -37,9 +37,10 @@ fn stories_with_every_kind_of_fault_break_no_rule() {
 
 #[test]
 fn the_same_seed_is_the_same_run() {
-    let (first, second) = (hunt::told(&Story::random(7)), hunt::told(&Story::random(7)));
+    let (first, second) = (hunt::told(&Scenario::random(7)), hunt::told(&Scenario::random(7)));
     assert_eq!(first.violations, second.violations);
     assert_eq!((first.trace, first.outcomes), (second.trace, second.outcomes));
-    let [one, other] = [7, 8].map(|seed| hunt::told(&Story { seed, ..Story::short(7) }).trace);
+    let [one, other] =
+        [7, 8].map(|seed| hunt::told(&Scenario { seed, ..Scenario::short(7) }).trace);
     assert_ne!(one, other, "another seed, another run");
 }

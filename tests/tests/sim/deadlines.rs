@@ -118,7 +118,7 @@ fn in_work(sim: &Sim, host: usize) -> u64 {
 }
 
 /// Asks host 0 for puts, gets and deletes of keys that it owns and that it does not, while something is wrong, and
-/// holds the answers against what there is once it is mended. How many answers were of which kind.
+/// holds the answers against what there is once it is repaired. How many answers were of which kind.
 async fn told(seed: u64, wrong: Wrong, sloppy: bool) -> BTreeMap<String, usize> {
     let sim = Sim::formed(seed, HOSTS, 3, &[]).await;
     let (server, http) = (sim.servers()[0].clone(), sim.client(Duration::from_secs(60)));

@@ -1,4 +1,4 @@
-//! Copies that were handed over, in simulation: their space comes back, the hash tree follows, whatever
+//! Copies that were handed over, in simulation: their space comes back, the Merkle tree follows, whatever
 //! crashes meanwhile; and nothing is removed that was not handed over.
 
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! Temporary failure in simulation: who is counted while owners are down or cut off, what a sloppy read
-//! finds, and that everything comes back to the owners by hand-back and hints alone.
+//! finds, and that everything comes back to the owners by hinted handoff and hints alone.
 
 use std::time::Duration;
 
@@ -195,7 +195,7 @@ fn with_all_owners_cut_off_two_stand_ins_take_the_write_and_give_it_back() {
 /// Writes `keys` keys through two of three hosts while the third is down, and brings it back: how many it then
 /// holds, and how many bytes of hints a host kept at most.
 async fn with_one_down(sets: &[&str], keys: usize) -> (Sim, usize, f64) {
-    // What hints leave out trees would mend.
+    // What hints leave out trees would repair.
     let sets = [sets, &["repair.enabled=false"][..]].concat();
     let mut sim = Sim::formed(43, 3, 3, &sets).await;
     let http = sim.client(Duration::from_secs(20));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use hyper::Method;
 use kvasir::planted::{Bug, Planted};
 use kvasir_tests::load::http::{Answer, Ask};
-use kvasir_tests::sim::{Conditions, Fault, Script, Sim, Story, Timed, Unsynced, hunt, run};
+use kvasir_tests::sim::{Conditions, Fault, Scenario, Script, Sim, Timed, Unsynced, hunt, run};
 use serde_json::json;
 
 const QUORUMS: [[usize; 2]; 3] = [[0, 1], [0, 2], [1, 2]];
@@ -157,29 +157,29 @@ fn a_bucket_is_declared_beside_others_and_stays_so() {
     });
 }
 
-fn strict(seed: u64, story: Story) -> Story {
+fn strict(seed: u64, story: Scenario) -> Scenario {
     let query = "timeout=2s&sloppy=false";
-    Story { seed, strict: true, last_write_wins: true, query, ..story }
+    Scenario { seed, strict: true, last_write_wins: true, query, ..story }
 }
 
 #[test]
 fn chaos_breaks_no_rule() {
     let mut broken = Vec::new();
     for seed in 0..6 {
-        let told = hunt::told(&strict(seed, Story::short(seed)));
+        let told = hunt::told(&strict(seed, Scenario::short(seed)));
         println!("seed {seed}: ok/fail/unknown {:?}, faults {:?}", told.outcomes, told.fired);
         broken.extend(told.violations.iter().map(|v| format!("seed {seed}: {v}")));
     }
     // Sloppy: whoever stands in may not know of what was written before, but nothing conflicts.
     for seed in [1, 3] {
-        let told = hunt::told(&Story { last_write_wins: true, ..Story::short(seed) });
+        let told = hunt::told(&Scenario { last_write_wins: true, ..Scenario::short(seed) });
         broken.extend(told.violations.iter().map(|v| format!("sloppy, seed {seed}: {v}")));
     }
     assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
 
 /// Clocks that are far apart, frames that are lost, a crash.
-fn skewed(seed: u64) -> Story {
+fn skewed(seed: u64) -> Scenario {
     let at = |at, lasts, fault| Timed { at, lasts, fault };
     let script = Script(vec![
         at(0, 60_000, Fault::Clock(0, 1_200_000)),
@@ -187,7 +187,7 @@ fn skewed(seed: u64) -> Story {
         at(20_000, 3_000, Fault::Crash(seed as usize % 3, Unsynced::Dropped)),
     ]);
     let conditions = Conditions { loss_permille: 150, delay_ms: 20, ..Conditions::default() };
-    strict(seed, Story { chaos_ms: 60_000, script, conditions, ..Story::short(seed) })
+    strict(seed, Scenario { chaos_ms: 60_000, script, conditions, ..Scenario::short(seed) })
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn clocks_far_apart_break_no_rule() {
 #[test]
 fn a_write_that_is_never_made_again_is_found() {
     for seed in 0..200 {
-        let story = Story { planted: Planted::bug(Bug::OneRound), ..skewed(seed) };
+        let story = Scenario { planted: Planted::bug(Bug::OneRound), ..skewed(seed) };
         let told = hunt::told(&story);
         if let Some(first) = told.violations.iter().find(|v| v.rule() == "returned") {
             println!("one round only: seed {seed}: {first}");

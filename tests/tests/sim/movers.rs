@@ -339,7 +339,7 @@ fn a_move_that_waits_says_for_whom() {
         let waits = sim.operation(0, "j").await;
         let message = waits["message"].as_str().expect("a reason");
         println!("{message}");
-        assert!(message.contains(&node.to_string()) && message.contains("does not answer"));
+        assert!(message.contains(&node.to_string()) && message.contains("is not responding"));
         sim.start(3);
         assert_eq!(sim.carried_out(0, "j").await["state"], "done");
         assert!(sim.operation(0, "j").await["message"].is_null(), "it is over");

@@ -11,7 +11,7 @@ use kvasir_tests::check::{Demand, Evidence, History, judge};
 use kvasir_tests::load::http::Ask;
 use kvasir_tests::load::run::Aim;
 use kvasir_tests::load::{Clock, Plan, Recorder, drive, fill, settle};
-use kvasir_tests::sim::{Conditions, Sim, Story, hunt, owned, run};
+use kvasir_tests::sim::{Conditions, Scenario, Sim, hunt, owned, run};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -344,7 +344,7 @@ fn the_ring_is_cut_more_finely_under_load() {
 #[test]
 fn nodes_come_and_go_while_everything_else_goes_wrong() {
     let seeds = std::env::var("KVASIR_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(2);
-    let found = hunt::hunt(0..seeds, Story::moving);
+    let found = hunt::hunt(0..seeds, Scenario::moving);
     println!("{} tombstones erased, {} pieces moved", found.erased, found.moved);
     found.assert_good();
     assert!(found.erased > 0 && found.moved > 0, "nothing was erased, or nothing moved");

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use kvasir_tests::sim::{Conditions, Fault, Script, Story, Timed, Unsynced, hunt};
+use kvasir_tests::sim::{Conditions, Fault, Scenario, Script, Timed, Unsynced, hunt};
 
 fn at(at: u64, lasts: u64, fault: Fault) -> Timed {
     Timed { at: at * 1_000, lasts: lasts * 1_000, fault }
@@ -20,14 +20,14 @@ fn side(hosts: &[usize]) -> BTreeSet<usize> {
 fn scenario(seed: u64, script: Vec<Timed>) {
     let ends = script.iter().map(|t| t.at + t.lasts).max().unwrap_or(0);
     let kinds: BTreeSet<&str> = script.iter().map(|t| t.fault.kind()).collect();
-    let story = Story {
+    let story = Scenario {
         chaos_ms: ends + 5_000,
         script: Script(script),
         conditions: Conditions { delay_ms: 2, ..Conditions::default() },
         strict: true,
         query: "timeout=2s&sloppy=false",
         think_ms: 1_000,
-        ..Story::random(seed)
+        ..Scenario::random(seed)
     };
     let told = hunt::told(&story);
     println!("ok/fail/unknown {:?}, faults {:?}", told.outcomes, told.fired);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use kvasir_tests::check::Measured;
 use kvasir_tests::check::bounds::exceeded;
-use kvasir_tests::load::{Figures, Rate, Volley};
+use kvasir_tests::load::{Metrics, Rate, Volley};
 use kvasir_tests::sim::{Costs, Sim, run};
 use tokio::time::{Instant, sleep};
 
@@ -93,15 +93,15 @@ fn three_times_what_a_cluster_can_do_leaves_it_doing_what_it_can() {
         let half = |seconds: u32| Rate { per_s: peak / 2.0, lasts: seconds * SECOND };
         // Long enough that no single request decides about the slowest of a hundred.
         let before = volley.fire(0, half(40), client).await;
-        let before = Figures::all(&before, (10 * SECOND, 40 * SECOND));
+        let before = Metrics::all(&before, (10 * SECOND, 40 * SECOND));
         println!("peak {peak:.0}/s; at half of it: {before}");
 
         let storm = Rate { per_s: 3.0 * peak, lasts: 60 * SECOND };
         let shots = volley.fire(100_000, storm, client).await;
-        let during = Figures::all(&shots, (Duration::ZERO, 60 * SECOND));
+        let during = Metrics::all(&shots, (Duration::ZERO, 60 * SECOND));
         println!("at three times the peak: {during}");
         for from in (0..60).step_by(10) {
-            let part = Figures::all(&shots, (from * SECOND, (from + 10) * SECOND));
+            let part = Metrics::all(&shots, (from * SECOND, (from + 10) * SECOND));
             println!("  {from:2} s: {part}");
             assert!(part.good >= 0.8 * peak, "{:.0} of {peak:.0}/s", part.good);
         }
@@ -110,7 +110,7 @@ fn three_times_what_a_cluster_can_do_leaves_it_doing_what_it_can() {
         assert!((during.failed + during.late) as f64 <= 0.01 * 60.0 * during.offered, "{during}");
 
         let after = volley.fire(900_000, half(40), client).await;
-        let after = Figures::all(&after, (10 * SECOND, 40 * SECOND));
+        let after = Metrics::all(&after, (10 * SECOND, 40 * SECOND));
         println!("ten seconds later, at half of the peak: {after}");
         assert!(after.good >= 0.99 * after.offered, "{after}");
         assert!(after.p99 <= before.p99 * 3 / 2, "{after}");
@@ -128,7 +128,7 @@ fn with_few_requests_in_work_it_does_no_less_than_requests_alone_would() {
         let sim = cluster(91, &["http.requests_max=16"]).await;
         let (volley, client) = (volley(&sim), || sim.client(10 * SECOND));
         let storm = Rate { per_s: 3.0 * ALONE_PER_S, lasts: 30 * SECOND };
-        let during = Figures::all(&volley.fire(0, storm, client).await, (SECOND, 30 * SECOND));
+        let during = Metrics::all(&volley.fire(0, storm, client).await, (SECOND, 30 * SECOND));
         println!("few in work, at three times what requests alone would do: {during}");
         assert!(during.good >= 0.8 * ALONE_PER_S, "{during}");
     });
@@ -151,7 +151,7 @@ fn large_values_stay_within_the_bounds_of_bytes() {
         let storm = Rate { per_s: 240.0, lasts: 10 * SECOND };
         let shots = volley.fire(100_000, storm, || sim.client(10 * SECOND)).await;
         going.set(false);
-        println!("large values: {}", Figures::all(&shots, (Duration::ZERO, 10 * SECOND)));
+        println!("large values: {}", Metrics::all(&shots, (Duration::ZERO, 10 * SECOND)));
         let all = bounds.await.expect("it measures");
         assert_eq!(exceeded(&all), vec![]);
         let mut most = BTreeMap::new();
@@ -174,7 +174,7 @@ fn without_admission_such_a_load_ends_all_service() {
         let client = || sim.client(10 * SECOND);
         let storm = Rate { per_s: 375.0, lasts: 20 * SECOND };
         let shots = volley.fire(0, storm, client).await;
-        let during = Figures::all(&shots, (10 * SECOND, 20 * SECOND));
+        let during = Metrics::all(&shots, (10 * SECOND, 20 * SECOND));
         println!("without admission: {during}");
         assert!(during.good <= 20.0 && during.refused == 0, "{during}");
     });
@@ -193,7 +193,7 @@ fn one_replica_a_hundred_times_slower_holds_up_nobody() {
         let within = (SECOND, 30 * SECOND);
         let both = |shots: &[_]| {
             let of = |reads: bool| {
-                Figures::of(shots, within, |s: &kvasir_tests::load::open::Shot| s.read == reads)
+                Metrics::of(shots, within, |s: &kvasir_tests::load::open::Shot| s.read == reads)
             };
             (of(true), of(false))
         };
@@ -222,10 +222,10 @@ fn nor_does_it_where_it_would_coordinate_for_others() {
         sim.set_costs(Costs { frame_us: 100, read_us: 10, write_us: 10 });
         let rate = Rate { per_s: 200.0, lasts: 30 * SECOND };
         let within = (SECOND, 30 * SECOND);
-        let before = Figures::all(&volley.fire(0, rate, client).await, within);
+        let before = Metrics::all(&volley.fire(0, rate, client).await, within);
         println!("none of five slow: {before}");
         sim.times_slower(4, 100);
-        let now = Figures::all(&volley.fire(100_000, rate, client).await, within);
+        let now = Metrics::all(&volley.fire(100_000, rate, client).await, within);
         println!("one of five slow:  {now}");
         assert!(now.good >= 0.99 * now.offered, "{now}");
         assert!(now.p99 <= before.p99 * 3 / 2, "{now}, before: {before}");

@@ -1,4 +1,4 @@
-//! A read that finds a replica behind, while what would mend that replica is lost on the way: the owners
+//! A read that finds a replica behind, while what would repair that replica is lost on the way: the owners
 //! that the read did not ask help out, and the answer does not wait for its deadline.
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Copies that are made anew on their own node: after its data was emptied under a kept id, its volume put
+//! Copies that are rebuilt on their own node: after its data was emptied under a kept id, its volume put
 //! back, a table damaged, two generations missed. The node does so by itself under a checking load; until a
 //! copy's last step it counts towards no read; in the end the node serves and agrees with all others, and
 //! nothing that was acknowledged is lost or comes back.
@@ -115,7 +115,7 @@ impl Stage {
     }
 
     /// Waits until the hurt host was rebuilt: an operation of this id's beginning ended, the host serves and
-    /// no damage is left. Gives how many copies were made anew. While a slot is on its way it answers no
+    /// no damage is left. Gives how many copies were rebuilt. While a slot is on its way it answers no
     /// read.
     async fn rebuilt(&self, node: NodeId, begins: &str) -> u64 {
         let until = Instant::now() + PATIENCE;
@@ -220,7 +220,7 @@ async fn owned(sim: &Sim, node: NodeId) -> u64 {
 }
 
 #[test]
-fn data_emptied_under_a_kept_id_is_made_anew() {
+fn data_emptied_under_a_kept_id_is_rebuilt() {
     run(async {
         let mut stage = Stage::set(1, &[]).await;
         let node = stage.sim.node_id(HURT).await;
@@ -235,7 +235,7 @@ fn data_emptied_under_a_kept_id_is_made_anew() {
 }
 
 #[test]
-fn a_volume_that_was_put_back_is_made_anew() {
+fn a_volume_that_was_put_back_is_rebuilt() {
     run(async {
         let mut stage = Stage::set(2, &[]).await;
         let node = stage.sim.node_id(HURT).await;
@@ -251,7 +251,7 @@ fn a_volume_that_was_put_back_is_made_anew() {
 }
 
 #[test]
-fn a_member_two_generations_behind_is_made_anew() {
+fn a_member_two_generations_behind_is_rebuilt() {
     run(async {
         let mut stage = Stage::set(3, &[]).await;
         let node = stage.sim.node_id(HURT).await;
@@ -315,7 +315,7 @@ fn damage(disk: &MemoryDisk) -> usize {
 }
 
 #[test]
-fn copies_of_which_a_table_held_a_part_are_made_anew_and_no_others() {
+fn copies_of_which_a_table_held_a_part_are_rebuilt_and_no_others() {
     run(async {
         let mut stage = Stage::set(4, &[]).await;
         let node = stage.sim.node_id(HURT).await;

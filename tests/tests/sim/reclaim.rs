@@ -10,7 +10,7 @@ use kvasir::planted::{Bug, Planted};
 use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::load::HttpClient;
 use kvasir_tests::load::http::{Answer, Ask};
-use kvasir_tests::sim::{Conditions, Sim, Story, hunt, run};
+use kvasir_tests::sim::{Conditions, Scenario, Sim, hunt, run};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -187,7 +187,7 @@ fn seeds() -> u64 {
 
 #[test]
 fn random_stories_with_reclaim_break_no_rule() {
-    let found = hunt::hunt(0..seeds(), Story::reclaiming);
+    let found = hunt::hunt(0..seeds(), Scenario::reclaiming);
     found.assert_good();
     println!("{} sets erased", found.erased);
     assert!(found.erased > 0, "nothing was ever erased: the stories show nothing");

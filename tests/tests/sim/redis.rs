@@ -13,7 +13,7 @@ use kvasir_storage::disk::memory::{Fault, Op};
 use kvasir_tests::load::RedisClient;
 use kvasir_tests::load::http::Ask;
 use kvasir_tests::load::resp::Reply;
-use kvasir_tests::sim::{Conditions, Sim, Story, hunt, run};
+use kvasir_tests::sim::{Conditions, Scenario, Sim, hunt, run};
 use tokio::time::Instant;
 
 /// How many seeds a run takes, 4 unless said.
@@ -23,7 +23,7 @@ fn seeds() -> u64 {
 
 #[test]
 fn random_stories_break_no_rule() {
-    let found = hunt::hunt(0..seeds(), Story::redis);
+    let found = hunt::hunt(0..seeds(), Scenario::redis);
     found.assert_good();
     assert!(found.outcomes[0] > 1_000 * found.stories as usize, "too little was asked");
     if found.stories >= 20 {
@@ -35,7 +35,7 @@ fn random_stories_break_no_rule() {
 fn one_replica_counted_twice_is_found() {
     let planted = Planted::bug(Bug::CountTwice);
     let found = (0..40).find_map(|seed| {
-        let told = hunt::told(&Story { planted, ..Story::redis(seed) });
+        let told = hunt::told(&Scenario { planted, ..Scenario::redis(seed) });
         let broken = |rule| ["returned", "stale"].contains(&rule);
         let first = told.violations.iter().find(|violation| broken(violation.rule()))?;
         Some(format!("seed {seed}: {first}"))

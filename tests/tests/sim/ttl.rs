@@ -1,4 +1,4 @@
-//! Values that end: they vanish on every replica, after restarts and hand-backs too, while replicas whose
+//! Values that end: they vanish on every replica, after restarts and handoffs too, while replicas whose
 //! clocks differ hold the same bytes all the time. And clocks that are far off take nobody along.
 
 use std::time::Duration;
@@ -202,7 +202,7 @@ fn a_bucket_where_the_last_write_wins_lets_nothing_older_show_when_the_newest_en
     });
 }
 
-/// What the hash trees of a host came to: comparisons, keys mended, partitions known to differ, bytes.
+/// What the Merkle trees of a host came to: comparisons, keys repaired, partitions known to differ, bytes.
 async fn compared(sim: &Sim, host: usize) -> [u64; 4] {
     let answer = sim.admin(host, Method::GET, "/v1/repair", None).await.expect("an answer");
     let told: serde_json::Value = serde_json::from_slice(&answer.body).expect("JSON");
@@ -253,9 +253,9 @@ fn trees_agree_on_values_that_end_while_clocks_differ() {
         }
         seconds(20).await;
         for host in 0..3 {
-            let [comparisons, mended, differing, _] = compared(&sim, host).await;
+            let [comparisons, repaired, differing, _] = compared(&sim, host).await;
             assert!(comparisons > 4);
-            assert_eq!((mended, differing), (0, 0), "host {host} after a start");
+            assert_eq!((repaired, differing), (0, 0), "host {host} after a start");
             assert_eq!(status(&sim, host, "k59").await, 404);
         }
     });

@@ -1,5 +1,5 @@
 //! A second process on a copy of a node's volume, while the first goes on. The others listen to one of the two
-//! and take data from that one alone: the younger process, whose older data is made anew before it serves. The
+//! and take data from that one alone: the younger process, whose older data is rebuilt before it serves. The
 //! first serves nothing any more, nothing acknowledged is lost, clients of the others notice nothing but writes
 //! that were handed to that node in the moments of the change, and once the copy is gone the first comes back
 //! with its next start.

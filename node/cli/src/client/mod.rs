@@ -167,7 +167,7 @@ struct Slot {
 
 /// What is known of a request while it is tried.
 #[derive(Default)]
-struct Story {
+struct Scenario {
     retries: u32,
     unknown: bool,
     last: Option<Reply>,
@@ -295,7 +295,7 @@ impl Client {
     /// The answer may be an error answer; it is a `Failure` only when no server answered.
     pub async fn ask_from(&self, first: usize, ask: &Ask) -> Result<Reply, Failure> {
         let deadline = Instant::now() + self.bounds.total;
-        let mut story = Story::default();
+        let mut story = Scenario::default();
         let mut at = first;
         for number in 0.. {
             let slot = self.pick(&mut at);
@@ -343,7 +343,7 @@ impl Client {
     }
 
     /// Whether an answer asks for another try elsewhere.
-    fn may_go_on(&self, reply: &Reply, ask: &Ask, story: &mut Story) -> bool {
+    fn may_go_on(&self, reply: &Reply, ask: &Ask, story: &mut Scenario) -> bool {
         if !matches!(reply.status, 429 | 500 | 503 | 504) {
             return false;
         }
@@ -375,7 +375,7 @@ impl Client {
         true
     }
 
-    fn give_up(&self, ask: &Ask, story: Story) -> Result<Reply, Failure> {
+    fn give_up(&self, ask: &Ask, story: Scenario) -> Result<Reply, Failure> {
         if let Some(mut reply) = story.last {
             reply.retries = story.retries;
             reply.unknown = story.unknown;
@@ -454,7 +454,7 @@ impl Client {
     }
 }
 
-impl Story {
+impl Scenario {
     fn trouble(&mut self, server: &Server, why: Broken) {
         let line = format!("{server}: {why}");
         self.distrust = match why {

@@ -182,7 +182,7 @@ fn draw(plan: &OperationPlan, machines: &BTreeMap<NodeId, String>, rate: u64) ->
     }
     if !pairs.is_empty() {
         let rows = pairs.into_iter().map(|((from, to), (replicas, size))| {
-            // A copy that is made anew where it is comes from the other owners.
+            // A copy that is rebuilt where it is comes from the other owners.
             let giver = from.filter(|from| *from != to).map_or("-".to_owned(), short);
             vec![giver, short(to), grouped(replicas), bytes(size)]
         });
@@ -308,7 +308,7 @@ before                                2  m1, m2       4/0";
     }
 
     #[test]
-    fn a_plan_of_a_rebuild_says_what_is_made_anew() {
+    fn a_plan_of_a_rebuild_says_what_is_rebuilt() {
         let rebuild: OperationPlan = serde_json::from_value(json!({
             "request": {"id": "dry-run", "kind": "rebuild", "node": node(3)},
             "baseEpoch": 7,

@@ -46,7 +46,7 @@ pub struct Step {
     pub moved: u64,
     /// Partition replicas that had to, whatever the table.
     pub least: u64,
-    /// Figures of the table: of the worst data center where they are about one, else of all.
+    /// Metrics of the table: of the worst data center where they are about one, else of all.
     pub measures: Measures,
 }
 

@@ -51,7 +51,7 @@ pub struct FewestMachines {
 pub struct Known {
     /// Where a joining or replacing node stands.
     pub member: Option<Member>,
-    /// Nodes that are held for down.
+    /// Nodes that are considered down.
     pub down: BTreeSet<NodeId>,
     /// Bytes of one partition replica, in the mean of those that the answering node has.
     pub replica_bytes: u64,

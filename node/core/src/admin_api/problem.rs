@@ -50,7 +50,7 @@ pub mod code {
     pub const STALE_PARENT: &str = "stale_parent";
     /// 409: another operation with this id says something else.
     pub const OPERATION_CONFLICT: &str = "operation_conflict";
-    /// 409: the node keeps stand-in copies, which must be handed back before it leaves.
+    /// 409: the node keeps fallback replicas, which must be handed back before it leaves.
     pub const KEEPS_COPIES: &str = "keeps_copies";
     /// 409: the node says of itself another place than the operation does; `says` holds it.
     pub const PLACE_DIFFERS: &str = "place_differs";

@@ -116,7 +116,7 @@ pub struct RepairStatus {
     /// The last comparisons, the newest first; at most eight.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub last_comparisons: Vec<Comparison>,
-    /// The hash tree; none where it is switched off.
+    /// The Merkle tree; none where it is switched off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tree: Option<TreeStatus>,
 }
@@ -157,7 +157,7 @@ pub enum ComparisonCause {
     Turn,
 }
 
-/// The hash tree of a node.
+/// The Merkle tree of a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TreeStatus {
@@ -175,7 +175,7 @@ pub struct TreeStatus {
     pub rebuilt_chunks: u64,
     /// Parts that were compared with the data.
     pub checked_chunks: u64,
-    /// Leaves that were wrong, and mended.
+    /// Leaves that were wrong, and repaired.
     pub wrong_leaves: u64,
     /// Keys that it spared a lookup: another owner asked about them, and had the same leaf. From 0.6 on.
     #[serde(default)]

@@ -1,4 +1,4 @@
-//! Which copies share a machine: what a relocate may lead to, and what a rebalance has to mend.
+//! Which copies share a machine: what a relocate may lead to, and what a rebalance has to repair.
 //!
 //! One machine that dies takes all copies on it along, so a cluster in this state survives less than
 //! its replication promises. The node, the operator and the command line count it by one rule.

@@ -208,7 +208,7 @@ pub struct NodeStatus {
     /// Why it serves no data though it runs, if it said so: its copies count as missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_serving: Option<gossip::NotServing>,
-    /// It keeps stand-in copies for others: it must not be removed before they were handed back.
+    /// It keeps fallback replicas for others: it must not be removed before they were handed back.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_copies: bool,
     /// Its disk is full: it takes deletes, and the others store new values without it.
@@ -321,7 +321,7 @@ pub struct ReclaimLoad {
 #[serde(rename_all = "camelCase")]
 pub struct HeldUp {
     pub node: NodeId,
-    /// `unheard`, `generation` (it does not go on), `copies` (it keeps stand-in copies), `document`.
+    /// `unheard`, `generation` (it does not go on), `copies` (it keeps fallback replicas), `document`.
     pub why: String,
 }
 
@@ -341,7 +341,7 @@ pub struct DiskDamage {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HandoffLoad {
-    /// Stand-in copies: counted writes whose owners do not all have them yet.
+    /// Fallback replicas: counted writes whose owners do not all have them yet.
     pub stand_in_copies: u64,
     pub stand_in_bytes: u64,
     /// Notes that an owner missed a write which others have.

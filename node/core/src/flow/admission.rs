@@ -15,8 +15,8 @@ pub enum Work {
     /// What another node asks for its clients.
     Replica,
     /// Copies that come back to their owner.
-    HandBack,
-    /// Comparing and mending replicas, and reclaim.
+    Handoff,
+    /// Comparing and repairing replicas, and reclaim.
     Repair,
     /// Copies of partitions that move.
     Stream,
@@ -25,14 +25,14 @@ pub enum Work {
 impl Work {
     /// Every kind, in order.
     pub const ALL: [Self; 5] =
-        [Self::Client, Self::Replica, Self::HandBack, Self::Repair, Self::Stream];
+        [Self::Client, Self::Replica, Self::Handoff, Self::Repair, Self::Stream];
 
     /// A word for metrics.
     pub fn name(self) -> &'static str {
         match self {
             Self::Client => "client",
             Self::Replica => "replica",
-            Self::HandBack => "hand_back",
+            Self::Handoff => "hand_back",
             Self::Repair => "repair",
             Self::Stream => "stream",
         }
@@ -63,7 +63,7 @@ impl Shares {
         Self(Work::ALL.map(|work| match work {
             Work::Client => clients,
             Work::Replica => others,
-            Work::HandBack | Work::Repair | Work::Stream => background,
+            Work::Handoff | Work::Repair | Work::Stream => background,
         }))
     }
 
@@ -204,7 +204,7 @@ mod tests {
             let expected = match work {
                 Work::Client => 4,
                 Work::Replica => 16,
-                Work::HandBack | Work::Repair | Work::Stream => 2,
+                Work::Handoff | Work::Repair | Work::Stream => 2,
             };
             assert_eq!((taken, full), (expected, Full::Count), "{}", work.name());
         }

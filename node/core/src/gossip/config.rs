@@ -9,14 +9,14 @@ pub struct GossipConfig {
     pub fanout: usize,
     /// Phi from which a member is suspected.
     pub phi_suspect: f64,
-    /// Phi from which a member is held for down; not below `phi_suspect`.
+    /// Phi from which a member is considered down; not below `phi_suspect`.
     pub phi_down: f64,
     /// Silence beyond the mean that is always accepted, in milliseconds.
     pub pause_ms: u64,
     /// The least standard deviation that phi reckons with, in milliseconds: without a floor a very
     /// regular link would be called dead after one late message.
     pub deviation_floor_ms: u64,
-    /// Members through which a suspected one is asked before it is held for down; at most 16.
+    /// Members through which a suspected one is asked before it is considered down; at most 16.
     pub probe_helpers: usize,
     /// Rows of other members in one periodic list; the whole list where that has no more. 64 to
     /// 32,768.

@@ -38,7 +38,7 @@ impl std::fmt::Debug for DocumentId {
 #[serde(rename_all = "camelCase")]
 pub enum NotServing {
     /// Its volume was put back to an older state or lost its data: what it holds counts as nothing until
-    /// it was made anew.
+    /// it was rebuilt.
     NeedsRebuild,
     /// The newest document that it knows does not name it.
     NotMember,
@@ -51,11 +51,11 @@ pub struct Standing {
     pub document: Option<DocumentId>,
     /// The generation (G of reclaim) that it has reached.
     pub generation: u64,
-    /// Until when it held stand-in copies, for reclaim.
+    /// Until when it held fallback replicas, for reclaim.
     pub held: Held,
     /// Why it serves no data, if so.
     pub not_serving: Option<NotServing>,
-    /// It keeps stand-in copies that were counted and that their owners do not all have yet.
+    /// It keeps fallback replicas that were counted and that their owners do not all have yet.
     pub keeps_copies: bool,
 }
 

@@ -4,7 +4,7 @@
 //! Every node keeps a list of members with a heartbeat counter each. Every interval it raises its
 //! own counter and sends the list to a few random members, who answer with the rows of which they
 //! know a larger counter; of two counters for one member the larger is taken. A member whose counter
-//! stands still is suspected; it is then asked, by this node and through others, and held for down
+//! stands still is suspected; it is then asked, by this node and through others, and considered down
 //! if nobody hears of it; who suspects it too and has no newer word takes that over. What is believed here steers requests and stand-ins only: it never decides
 //! who owns data (that is the cluster document).
 //!

@@ -1,4 +1,4 @@
-//! Probes: a silent member is asked itself, and through others, before it is held for down.
+//! Probes: a silent member is asked itself, and through others, before it is considered down.
 //!
 //! A node that suspects members sends each of them a `Ping` and sends their rows as one `Probe` to
 //! a few members that are alive. Whoever is asked answers at once with what it knows besides, and

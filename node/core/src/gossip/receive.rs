@@ -196,7 +196,7 @@ impl Gossip {
         Known::Enough
     }
 
-    /// Somebody's row of this very node: if it is not held for alive, and the belief is not older
+    /// Somebody's row of this very node: if it is not considered alive, and the belief is not older
     /// than the last answer to one, raise the refutation counter.
     fn hear_of_me(&mut self, accuser: NodeId, row: &Row) {
         let accused = row.opinion != Status::Alive && !row.leaving;

@@ -191,7 +191,7 @@ impl Gossip {
         self.standing.generation = generation;
     }
 
-    /// What the next pulse says of stand-in copies.
+    /// What the next pulse says of fallback replicas.
     pub fn set_held(&mut self, held: Held) {
         self.standing.held = held;
     }
@@ -201,7 +201,7 @@ impl Gossip {
         self.standing.not_serving = why;
     }
 
-    /// Whether the node keeps stand-in copies, as the next pulse says.
+    /// Whether the node keeps fallback replicas, as the next pulse says.
     pub fn set_keeps_copies(&mut self, keeps: bool) {
         self.standing.keeps_copies = keeps;
     }

@@ -72,11 +72,11 @@ pub struct MemberView {
     pub document: Option<DocumentId>,
     /// The generation that it has reached.
     pub generation: u64,
-    /// Until when it held stand-in copies.
+    /// Until when it held fallback replicas.
     pub held: Held,
     /// Why it serves no data, if it said so.
     pub not_serving: Option<NotServing>,
-    /// It said that it keeps stand-in copies for others.
+    /// It said that it keeps fallback replicas for others.
     pub keeps_copies: bool,
     /// It said that its disk is full: it stores no new values.
     pub disk_full: bool,

@@ -11,13 +11,13 @@ use crate::id::NodeId;
 
 /// Acknowledgements of one copy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct HandBack {
+pub struct Handoff {
     /// Version and hash of the entry, and what the copy held.
     under: Option<((u64, u64), u128)>,
     stored: BTreeSet<NodeId>,
 }
 
-impl HandBack {
+impl Handoff {
     /// Who still has to store a copy with this fingerprint under this entry (version and hash).
     pub fn missing(&mut self, entry: (u64, u64), copy: u128, owners: &[NodeId]) -> Vec<NodeId> {
         if self.under != Some((entry, copy)) {
@@ -55,7 +55,7 @@ mod tests {
     #[test]
     fn acknowledgements_of_two_versions_do_not_add_up() {
         let owners = [node(0), node(1)];
-        let mut back = HandBack::default();
+        let mut back = Handoff::default();
         assert_eq!(back.missing((1, 7), 9, &owners), owners);
         back.stored(node(0));
         assert_eq!(back.missing((1, 7), 9, &owners), [node(1)]);
@@ -95,7 +95,7 @@ mod tests {
                 _ => vec![node(0), node(1), node(2)],
             };
             let (mut version, mut copy) = (0, 0);
-            let mut back = HandBack::default();
+            let mut back = Handoff::default();
             let mut model: BTreeSet<(u64, u128, NodeId)> = BTreeSet::new();
             for step in steps {
                 match step {

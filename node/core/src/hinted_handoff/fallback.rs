@@ -14,13 +14,13 @@ const FOR_EACH_OWNER: usize = 3;
 
 /// The stand-ins that one request may still call upon.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Bench {
+pub struct Fallbacks {
     waiting: BTreeMap<String, VecDeque<NodeId>>,
     /// How many owners each data center has: the first that many candidates stand in when all are gone.
     owners: BTreeMap<String, usize>,
 }
 
-impl Bench {
+impl Fallbacks {
     /// The candidates for a partition among those that are `usable`.
     pub fn new(ring: &Ring, partition: Partition, usable: impl Fn(NodeId) -> bool) -> Self {
         let mut owners: BTreeMap<String, usize> = BTreeMap::new();
@@ -96,7 +96,7 @@ mod tests {
             let machine = |id: &NodeId| document.members[id].machine.clone();
             let usable = |id: NodeId| !down.iter().any(|d| node(*d) == id);
             let ring = Ring::new(Sealed::new(document.clone()));
-            let mut bench = Bench::new(&ring, partition, usable);
+            let mut bench = Fallbacks::new(&ring, partition, usable);
             let coordinators = bench.coordinators("dc1");
             prop_assert!(coordinators.len() <= copies as usize);
             prop_assert_eq!(bench.offers("dc1"), !coordinators.is_empty());
@@ -128,7 +128,7 @@ mod tests {
             let partition = Partition { k, index: index % (1 << k) };
             let ring = Ring::new(Sealed::new(document.clone()));
             let usable = |id: NodeId| !down.iter().any(|d| node(*d) == id);
-            let mut bench = Bench::new(&ring, partition, usable);
+            let mut bench = Fallbacks::new(&ring, partition, usable);
             let center = |id: &NodeId| document.members[id].datacenter.clone();
             for local in ["dc1", "dc2"] {
                 let order: Vec<_> = bench.coordinators(local).iter().map(center).collect();
@@ -152,7 +152,7 @@ mod tests {
     fn a_node_that_has_its_place_is_not_called_again() {
         let ring = Ring::new(Sealed::new(cluster(6, 3)));
         let partition = Partition { k: ring.document().partition_bits, index: 0 };
-        let mut bench = Bench::new(&ring, partition, |_| true);
+        let mut bench = Fallbacks::new(&ring, partition, |_| true);
         let first = bench.coordinators("dc1")[0];
         bench.remove(first);
         assert!(std::iter::from_fn(|| bench.take("dc1")).all(|node| node != first));

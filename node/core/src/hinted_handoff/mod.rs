@@ -3,8 +3,8 @@
 //!
 //! A **fallback replica** (`StandIn` in identifiers) counts towards W instead of an owner. It is
 //! never dropped by age or size, and is deleted only when every owner under one version of the
-//! partition entry has stored it ([`HandBack`]). A **hint** notes that an owner missed a write that
-//! succeeded without it; it is an optimisation and may be dropped. [`Bench`] selects fallback
+//! partition entry has stored it ([`Handoff`]). A **hint** notes that an owner missed a write that
+//! succeeded without it; it is an optimisation and may be dropped. [`Fallbacks`] selects fallback
 //! nodes, [`Cap`] limits what they accept, [`Pace`] is the receiver's rate limit, and [`Throttle`]
 //! slows data movement in favour of clients.
 //!
@@ -46,7 +46,7 @@ pub mod rate_limit;
 pub mod throttle;
 
 pub use cap::Cap;
-pub use delivery::HandBack;
-pub use fallback::Bench;
+pub use delivery::Handoff;
+pub use fallback::Fallbacks;
 pub use rate_limit::Pace;
 pub use throttle::Throttle;

@@ -28,7 +28,7 @@ pub enum Restored {
 impl Tree {
     /// Writes the state after every change so far to `out`. `fingerprint` is that of the tree key. Writers wait for it.
     pub fn encode(&self, fingerprint: u64, out: &mut Vec<u8>) {
-        // Whoever mends leaves beside writers waits for it too.
+        // Whoever repairs leaves beside writers waits for it too.
         let doubts = self.doubts();
         let chunks = self.chunks.iter().enumerate();
         let chunks: Vec<_> = chunks.filter_map(|(at, chunk)| Some((at, chunk.get()?))).collect();

@@ -28,7 +28,7 @@ const READS_MAX: usize = 64;
 /// What bounds an exchange.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Only keys of this bucket are mended.
+    /// Only keys of this bucket are repaired.
     pub bucket: Option<Bytes>,
     /// Digests of keys listed at a time, at most `DIGESTS_MAX`.
     pub digests: usize,
@@ -87,7 +87,7 @@ pub enum Step {
         /// Where.
         places: Vec<Bytes>,
     },
-    /// Everything was compared, and mended where both sides could.
+    /// Everything was compared, and repaired where both sides could.
     Done,
 }
 
@@ -114,7 +114,7 @@ pub struct Tally {
     /// Sets given to the other side.
     pub sent: u64,
     /// Keys that changed on either side.
-    pub mended: u64,
+    pub repaired: u64,
 }
 
 /// How a partition compared.
@@ -122,7 +122,7 @@ pub struct Tally {
 pub enum Compared {
     /// Both sides held the same, or hold it now.
     Equal,
-    /// It differs, and is not mended yet.
+    /// It differs, and is not repaired yet.
     Differs,
     /// A side could not vouch for its tree, or does not own it.
     Unknown,
@@ -202,7 +202,7 @@ impl Exchange {
         self.tally
     }
 
-    /// Only keys of this bucket are mended.
+    /// Only keys of this bucket are repaired.
     pub fn bucket(&self) -> Option<&Bytes> {
         self.limits.bucket.as_ref()
     }
@@ -214,9 +214,9 @@ impl Exchange {
 
     /// How far each partition has come.
     pub fn compared(&self) -> impl Iterator<Item = (u32, Compared)> {
-        let mended = matches!(self.waiting, Waiting::Nothing) && self.is_idle();
+        let repaired = matches!(self.waiting, Waiting::Nothing) && self.is_idle();
         self.compared.iter().map(move |(index, compared)| match compared {
-            Compared::Differs if mended => (*index, Compared::Equal),
+            Compared::Differs if repaired => (*index, Compared::Equal),
             other => (*index, *other),
         })
     }
@@ -367,7 +367,7 @@ impl Exchange {
                     let place = places
                         .get(at as usize)
                         .ok_or(Malformed("acknowledgement of a record that was not sent"))?;
-                    self.tally.mended += u64::from(self.changed_here.insert(place.clone()));
+                    self.tally.repaired += u64::from(self.changed_here.insert(place.clone()));
                 }
                 Ok(())
             }
@@ -430,7 +430,7 @@ impl Exchange {
         self.waiting = Waiting::Nothing;
         for Merged { place, changed, same } in merged {
             if changed && self.changed_here.insert(place.clone()) {
-                self.tally.mended += 1;
+                self.tally.repaired += 1;
             }
             if same {
                 self.wanted.remove(&place);

@@ -35,7 +35,7 @@
 //! - **Who is next** (`schedule.rs`): a node back after longer than hints last, or while hints were dropped; then
 //!   what `kvasir repair start` or a `repair` operation asks for; then everyone in turn.
 //! - **Pace**: after each step a rest of four times what it took while clients are served; a receiver of sets asks
-//!   for pauses as in a hand-back (`handoff.rate`).
+//!   for pauses as in a handoff (`handoff.rate`).
 //!
 //! A leaf holds the first 64 bits of a 128-bit digest: two different leaves are taken for equal once in 2^64
 //! comparisons, and it halves memory and sidecar. The hash is XXH3-128 under a secret drawn from the cluster's, not
@@ -62,7 +62,7 @@ pub use exchange::{Compared, Exchange, Limits, Listed, Merged, Span, Step, Tally
 pub use message::{Answer, Ask, Held, Malformed, PAGE_BYTES, Piece, Verdict};
 pub use pacing::rest_ms;
 pub use position::{BITS_MAX, BITS_MIN, Node, place};
-pub use schedule::{Cause, Figures, Job, Neighbours, Past, Round, Schedule, Scope};
+pub use schedule::{Cause, Job, Metrics, Neighbours, Past, Round, Schedule, Scope};
 pub use state::state;
 pub use tree::{CHUNK_LEAVES, Cut, Edge, Stale, Tree};
 

@@ -25,7 +25,7 @@ pub struct Neighbours {
     pub k: u8,
     /// For each other owner the partitions that this node owns too.
     pub shared: BTreeMap<NodeId, Vec<u32>>,
-    /// Who is not held for down.
+    /// Who is not considered down.
     pub up: BTreeSet<NodeId>,
     /// Hints that this node ever dropped or let expire.
     pub hints_lost: u64,
@@ -80,7 +80,7 @@ pub struct Past {
     /// Those that are known to be equal since.
     pub equal: u32,
     /// Keys that changed on either side.
-    pub mended: u64,
+    pub repaired: u64,
 }
 
 /// A requested round, running or the last one that ended.
@@ -95,7 +95,7 @@ pub struct Round {
     /// Pairs given up: the neighbour is down, did not answer, or a tree could not be relied upon.
     pub skipped: u32,
     /// Keys that changed on either side.
-    pub mended: u64,
+    pub repaired: u64,
     /// Bytes sent and received.
     pub bytes: u64,
     /// It is over.
@@ -103,9 +103,9 @@ pub struct Round {
     waiting: BTreeSet<NodeId>,
 }
 
-/// Figures for status and metrics.
+/// Metrics for status and metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Figures {
+pub struct Metrics {
     /// Partitions that some neighbour holds otherwise, as far as is known.
     pub differing: u64,
     /// Pairs of replicas that were never compared.
@@ -285,21 +285,21 @@ impl Schedule {
             cause: job.cause,
             partitions: job.partitions.len() as u32,
             equal: equal as u32,
-            mended: tally.mended,
+            repaired: tally.repaired,
         });
         let asked = job.cause == Cause::Asked;
         if let Some(round) = self.round.as_mut().filter(|round| asked && !round.finished) {
             round.waiting.remove(&job.peer);
             round.done += equal as u32;
             round.skipped += (job.partitions.len() - equal.min(job.partitions.len())) as u32;
-            round.mended += tally.mended;
+            round.repaired += tally.repaired;
             round.bytes += bytes;
         }
         let Some(peer) = self.peers.get_mut(&job.peer) else { return };
         peer.tried_ms = Some(now_ms);
         peer.failed = !through;
         peer.urgent &= !(through && job.bucket.is_none());
-        // What was mended in one bucket says nothing of the others.
+        // What was repaired in one bucket says nothing of the others.
         for (index, compared) in compared.iter().filter(|_| job.bucket.is_none()) {
             let Some(pair) = peer.pairs.get_mut(index).filter(|_| job.k == self.k) else {
                 continue;
@@ -335,13 +335,13 @@ impl Schedule {
         ages
     }
 
-    /// Figures for status and metrics.
-    pub fn figures(&self, now_ms: u64) -> Figures {
+    /// Metrics for status and metrics.
+    pub fn figures(&self, now_ms: u64) -> Metrics {
         let pairs = || self.peers.values().flat_map(|peer| &peer.pairs);
         let differing: BTreeSet<u32> =
             pairs().filter(|(_, pair)| pair.differs).map(|(index, _)| *index).collect();
         let oldest = pairs().map(|(_, pair)| pair.at_ms.unwrap_or(pair.since_ms)).min();
-        Figures {
+        Metrics {
             differing: differing.len() as u64,
             never: pairs().filter(|(_, pair)| pair.at_ms.is_none()).count() as u64,
             oldest_ms: oldest.map_or(0, |at| now_ms.saturating_sub(at)),
@@ -380,7 +380,7 @@ mod tests {
     fn end(schedule: &mut Schedule, now_ms: u64, job: &Job, as_what: Compared) {
         let compared: Vec<_> = job.partitions.iter().map(|index| (*index, as_what)).collect();
         let (through, tally) =
-            (as_what != Compared::Differs, Tally { mended: 1, ..Tally::default() });
+            (as_what != Compared::Differs, Tally { repaired: 1, ..Tally::default() });
         schedule.done(now_ms, job, (&compared, through), (tally, 100));
     }
 
@@ -399,7 +399,7 @@ mod tests {
         assert_eq!(schedule.next(2), None);
         assert_eq!(schedule.next(5_001).map(|job| job.peer), Some(node(2)), "it failed");
         end(&mut schedule, 5_001, &second, Compared::Equal);
-        assert_eq!(schedule.figures(8_000), Figures { oldest_ms: 8_000, ..Figures::default() });
+        assert_eq!(schedule.figures(8_000), Metrics { oldest_ms: 8_000, ..Metrics::default() });
         let ages: Vec<(u32, u64)> =
             schedule.ages(8_000).into_iter().map(|(p, age)| (p.index, age)).collect();
         assert_eq!(ages, [(0, 8_000), (1, 8_000), (2, 8_000), (3, 2_999)]);
@@ -431,7 +431,7 @@ mod tests {
                 end(&mut schedule, 100 + away, &job, Compared::Equal);
                 let past = schedule.past().next().unwrap();
                 assert_eq!((past.peer, past.cause), (node(2), Cause::Returned));
-                assert_eq!((past.partitions, past.equal, past.mended), (2, 2, 1));
+                assert_eq!((past.partitions, past.equal, past.repaired), (2, 2, 1));
             }
         }
         for at in 0..20 {
@@ -477,7 +477,7 @@ mod tests {
         end(&mut schedule, 1, &job, Compared::Unknown);
         assert_eq!(schedule.next(1), None);
         let round = schedule.round().unwrap();
-        assert_eq!((round.finished, round.done, round.skipped, round.mended), (true, 0, 5, 1));
+        assert_eq!((round.finished, round.done, round.skipped, round.repaired), (true, 0, 5, 1));
         for _ in 0..=ROUNDS_MAX {
             assert!(schedule.request(scope.clone()));
         }

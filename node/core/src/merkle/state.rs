@@ -1,7 +1,7 @@
 //! A text that is another one whenever something in a part of the ring is: for whoever read it before and would read it
 //! again only then.
 //!
-//! It comes from the sums of the hash trees, which are no cryptographic hash: a keyed one of them leaves the cluster.
+//! It comes from the sums of the Merkle trees, which are no cryptographic hash: a keyed one of them leaves the cluster.
 
 use hmac::Mac;
 

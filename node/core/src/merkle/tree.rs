@@ -9,7 +9,7 @@
 //!
 //! Invariant: outside the chunks in doubt, a leaf is the XOR over the keys under it. In doubt is what was
 //! restored from nothing, and what a drop cut in the middle of a leaf. A leaf that is wrong stays wrong by
-//! the same XOR whatever is written meanwhile, so [`Tree::cut`] and [`Tree::settle`] mend it beside writers.
+//! the same XOR whatever is written meanwhile, so [`Tree::cut`] and [`Tree::settle`] repair it beside writers.
 
 use super::position::{BITS_MAX, BITS_MIN, Node};
 use std::collections::BTreeSet;
@@ -175,7 +175,7 @@ impl Tree {
     /// Replaces each hash by its leaf, or by none where that is in doubt. Who finds a change in a leaf sees all that was
     /// done before the change was brought.
     pub fn leaves(&self, mut hashes: Vec<Option<u64>>) -> Vec<Option<u64>> {
-        // Held throughout: drops and mending change leaves and doubts in one step.
+        // Held throughout: drops and repairing change leaves and doubts in one step.
         let doubts = self.doubts();
         let leaf = |hash| {
             let (chunk, leaf) = self.leaf_of(hash);

@@ -27,7 +27,7 @@ pub enum Hold {
     Unheard,
     /// It has not reached the generation from which its word counts.
     Generation,
-    /// It keeps stand-in copies that may be of the deleted values.
+    /// It keeps fallback replicas that may be of the deleted values.
     Copies,
     /// It knows another document.
     Document,

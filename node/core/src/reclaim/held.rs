@@ -1,4 +1,4 @@
-//! Until which generation a member held stand-in copies, by the stamp of what is in them.
+//! Until which generation a member held fallback replicas, by the stamp of what is in them.
 //!
 //! A copy is handed back under a fresh stamp, so a value as old as its own stamp may be on its way until
 //! two generations after the member last held it. [`Held::until`] answers for any stamp; what it forgets

@@ -5,7 +5,7 @@
 //! back. Time proves nothing about messages, so reclaim counts **generations**: all members reach a
 //! generation before any begins the next, and everything that carries stored data is stamped with the
 //! generation of who read it. [`Margins`] is the rule, [`next`] how a member comes by its generation,
-//! [`Held`] what it tells of the stand-in copies that it keeps, [`Batch`] the way of some sets of one
+//! [`Held`] what it tells of the fallback replicas that it keeps, [`Batch`] the way of some sets of one
 //! partition from confirmation to erasure. Rows of contexts whose writes were all superseded go by the same
 //! evidence: they keep the same carriers out as a tombstone does. `node/core/tests/model_reclaim` searches the rule on these very functions and
 //! refutes what is weaker.
@@ -23,7 +23,7 @@
 //!   the lock of the key. So is what comes from a node that the document does not list. The sender reads its store
 //!   again and sends anew.
 //! - **Copies for others** are stored with the lowest stamp of what is in them. Each node tells until which
-//!   generation it held copies of which stamps (`held.rs`), since a hand-back goes out under a fresh stamp.
+//!   generation it held copies of which stamps (`held.rs`), since a handoff goes out under a fresh stamp.
 //! - **Erasing** (`background/reclaim.rs`, `replica/reclaim.rs`): owners lead a partition in turns of eight generations.
 //!   The leader looks for sets that show nothing for `reclaim.min_age`, in order, a batch at a time. All owners
 //!   confirm those that they hold exactly and durably; where they differ the copies are first made

@@ -13,7 +13,7 @@ pub struct Margins {
     pub late: u64,
     /// Copies stamped so many generations above the confirmation still count as able to hold the value.
     pub copies: u64,
-    /// A report on stand-in copies counts from so many generations after the confirmation.
+    /// A report on fallback replicas counts from so many generations after the confirmation.
     pub report: u64,
     /// Erasing begins so many generations after the confirmation, and after the last such copy.
     pub erase: u64,
@@ -26,7 +26,7 @@ pub struct Report {
     pub generation: u64,
     /// The epoch of the newest cluster document that it knew then.
     pub document: u64,
-    /// The stand-in copies that it holds and held.
+    /// The fallback replicas that it holds and held.
     pub held: Held,
 }
 

@@ -40,11 +40,11 @@ pub struct Report {
     pub fenced: u64,
     /// Copies that it merged whole and synced.
     pub copied: Vec<Copied>,
-    /// Its own copies that are not whole and must be made anew.
+    /// Its own copies that are not whole and must be rebuilt.
     pub lost: Vec<Lost>,
 }
 
-/// A copy that must be made anew: data of it is gone, or nobody knows what the node said of it.
+/// A copy that must be rebuilt: data of it is gone, or nobody knows what the node said of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Lost {
@@ -191,7 +191,7 @@ struct Round<'a, F> {
     reports: &'a BTreeMap<NodeId, Report>,
     seems: &'a F,
     limits: &'a Limits,
-    /// Whose copies are made anew from the others.
+    /// Whose copies are rebuilt from the others.
     lost: BTreeSet<NodeId>,
     open: OpenMoves,
     running: Running,
@@ -259,7 +259,7 @@ impl<F: Fn(NodeId) -> Seems> Round<'_, F> {
             return Step::Drop;
         }
         if replaces {
-            // A copy that is made anew may have taken writes until now: not while another is away.
+            // A copy that is rebuilt may have taken writes until now: not while another is away.
             let waits = stays && suspected;
             return if !waits && self.running.room_in(one.to, self.limits) {
                 Step::Replace

@@ -69,7 +69,7 @@ pub fn plan_for(
 }
 
 /// Turns a posted rebuild of a node into the next document: its copies of the partitions that it says to
-/// have `lost` are made anew on itself. The same id and node again find the record, whatever is lost by
+/// have `lost` are rebuilt on itself. The same id and node again find the record, whatever is lost by
 /// then.
 ///
 /// # Errors

@@ -50,7 +50,7 @@ pub(super) fn begin(
     };
     let moves = match &goal {
         Goal::Replace { dead, .. } => {
-            may_be_made_anew(child, *dead)?;
+            can_be_rebuilt(child, *dead)?;
             take_over(child, &planned.target, *dead)
         }
         _ => planned.moves.iter().map(record).collect(),
@@ -60,7 +60,7 @@ pub(super) fn begin(
 
 /// Refuses a replace that could make no copy of the node anew, so few others being left. One that can make
 /// some does what it can.
-fn may_be_made_anew(document: &Document, dead: NodeId) -> Result<(), OperationRefused> {
+fn can_be_rebuilt(document: &Document, dead: NodeId) -> Result<(), OperationRefused> {
     let mut given_up = given_up(document);
     given_up.insert(dead);
     let mut hopeless = None;
@@ -114,8 +114,8 @@ pub(super) fn rebuild(
     }
 }
 
-/// Whether a node's copy of a slot is made anew by a rebuild: it held it last, and nobody else's is being
-/// made anew in its place.
+/// Whether a node's copy of a slot is rebuilt by a rebuild: it held it last, and nobody else's is being
+/// rebuilt in its place.
 fn is_rebuilt(slot: &Slot, node: NodeId) -> bool {
     let given_up = matches!(slot.state, SlotState::Fencing(next) | SlotState::FencingOnly(next)
         if next.node != node);

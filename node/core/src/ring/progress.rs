@@ -22,7 +22,7 @@ pub const MAX_PROOFS: usize = 1_024;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Progress {
-    /// `replace` only: the dead member whose copies are made anew.
+    /// `replace` only: the dead member whose copies are rebuilt.
     pub replaces: Option<NodeId>,
     /// It was taken back: what has not reached step 2 is undone, the rest goes forward.
     pub cancelling: bool,

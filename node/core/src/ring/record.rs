@@ -19,9 +19,9 @@ pub enum OperationKind {
     Join,
     /// A member gives up all it owns and goes.
     Leave,
-    /// A dead member's copies are made anew on another.
+    /// A dead member's copies are rebuilt on another.
     Replace,
-    /// A member's own copies are made anew on itself.
+    /// A member's own copies are rebuilt on itself.
     Rebuild,
     /// A member came up on another machine.
     Relocate,

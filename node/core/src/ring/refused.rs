@@ -41,10 +41,10 @@ pub enum OperationRefused {
     /// The node says that all its copies are whole. Nothing is to be done.
     #[error("node {0} has no replica that needs a rebuild")]
     NothingToRebuild(NodeId),
-    /// There is no other copy from which one could be made anew: restore the data, or give it up.
+    /// There is no other copy from which one could be rebuilt: restore the data, or give it up.
     #[error("partition {0} has no other replica to rebuild from")]
     NoSurvivor(Partition),
-    /// Of every copy of the node so few others are left that nobody gave up that none can be made anew.
+    /// Of every copy of the node so few others are left that nobody gave up that none can be rebuilt.
     /// Start one of those that are lost, if its disk is not.
     #[error("partition {0} has too few replicas left to rebuild this node's replica")]
     TooFewCopies(Partition),

@@ -2,7 +2,7 @@
 //!
 //! The rules of a slot that changes hands (who counts, which arrow leads where, what each needs) are
 //! `super::moves`, over a [`Place`]; here is how the document writes a place down. The owner is the
-//! node that holds the copy: the one that gives it (C), or the one whose copy is made anew.
+//! node that holds the copy: the one that gives it (C), or the one whose copy is rebuilt.
 //!
 //! Old documents know only `stable`; a member that does not know a state refuses the document that
 //! uses it, so every member runs a version that knows moves before the first one is planned.

@@ -116,7 +116,7 @@ fn waiting<'a>(
 /// Gives a move that waits to its new heir. False if there is none.
 fn turn(child: &mut Document, at: &At<'_>, heir: NodeId) -> bool {
     let mut found = false;
-    // A copy that is made anew where it is has its heir.
+    // A copy that is rebuilt where it is has its heir.
     for one in waiting(child, at).filter(|one| one.from != one.to) {
         found = true;
         match heir == at.from {

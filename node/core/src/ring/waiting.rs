@@ -38,7 +38,7 @@ enum Part {
     Giver,
     /// It holds another copy, without which nothing is begun.
     Owner,
-    /// It holds one of the copies from which another is made anew, of which too few can be reached.
+    /// It holds one of the copies from which another is rebuilt, of which too few can be reached.
     Survivor,
 }
 
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_is_made_anew_waits_for_the_survivors_that_it_needs() {
+    fn a_copy_that_is_rebuilt_waits_for_the_survivors_that_it_needs() {
         let mut document = running();
         let record = document.operations.get_mut("j").unwrap();
         record.operation.kind = OperationKind::Replace;

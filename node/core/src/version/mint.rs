@@ -150,7 +150,7 @@ impl Minter {
         Ok(Minted { dot, record: Record { set, counting: Some(actor) }, delta, equals: Vec::new() })
     }
 
-    /// Merges what came from elsewhere (a delta, a repair, a hand-back, a stream) into `record` and
+    /// Merges what came from elsewhere (a delta, a repair, a handoff, a stream) into `record` and
     /// says whether that changed it. What the record counts on stays as it was.
     ///
     /// # Errors

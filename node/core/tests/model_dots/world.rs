@@ -128,7 +128,7 @@ pub enum Step {
     RestoreVolume { node: usize },
     Quarantine { node: usize },
     LoseAndRegainPartition { node: usize },
-    HandBackAndDelete { node: usize },
+    HandoffAndDelete { node: usize },
     EraseEverywhere,
     FoldEverywhere { node: usize, serial: usize },
 }
@@ -441,7 +441,7 @@ impl Dots {
             (0..number).for_each(|owner| next.merge_durably(owner, set));
             next.nodes[number].forget();
             next.count_acknowledgements();
-            out.push((Step::HandBackAndDelete { node: number }, next));
+            out.push((Step::HandoffAndDelete { node: number }, next));
         }
     }
 

@@ -32,7 +32,7 @@ pub struct Bounds {
     pub writes: u8,
     /// Nodes that crash and lose what was not synced.
     pub crashes: u8,
-    /// Owners that everybody holds for down: what is written reaches them by hand-back alone.
+    /// Owners that everybody holds for down: what is written reaches them by hinted handoff alone.
     pub down: u8,
     /// Nobody else is given up, and a write begins after the one before is over.
     pub patient: bool,

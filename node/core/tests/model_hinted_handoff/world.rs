@@ -3,12 +3,12 @@
 //! A node holds a set of writes, in memory and synced; merging is their union (what supersedes what is the
 //! matter of `model_dots`). Every message may be late, repeated or lost, any node that did not answer may be
 //! given up at any time, and a node may crash. Who stands in, what is counted, what still fits and when a
-//! copy goes is decided by [`Bench`], [`Tally`], [`Cap`] and [`HandBack`], as in a node.
+//! copy goes is decided by [`Fallbacks`], [`Tally`], [`Cap`] and [`Handoff`], as in a node.
 
 use std::collections::BTreeMap;
 
 use kvasir_core::explore::Model;
-use kvasir_core::hinted_handoff::{Bench, Cap, HandBack};
+use kvasir_core::hinted_handoff::{Cap, Fallbacks, Handoff};
 use kvasir_core::id::{ClusterId, NodeId};
 use kvasir_core::quorum::{Level, Progress, Tally};
 use kvasir_core::ring::{
@@ -68,7 +68,7 @@ struct Write {
 struct Errand {
     /// The copy as it was read last.
     looked: Writes,
-    /// What [`HandBack`] remembers.
+    /// What [`Handoff`] remembers.
     print: Writes,
     confirmed: Nodes,
 }
@@ -131,7 +131,7 @@ impl StandIns {
         let ring = Ring::new(Sealed::new(cluster()));
         let partition = Partition { k: ring.document().partition_bits, index: 0 };
         let mut ids: Vec<NodeId> = ring.owners(partition).iter().map(|o| o.node).collect();
-        let mut bench = Bench::new(&ring, partition, |_| true);
+        let mut bench = Fallbacks::new(&ring, partition, |_| true);
         ids.extend(std::iter::from_fn(|| bench.take(DATACENTER)));
         assert_eq!(ids.len(), NODES, "three owners and two more");
         Self { bounds, ring, partition, ids }
@@ -199,7 +199,7 @@ impl StandIns {
             let open = (0..OWNERS).find(|owner| {
                 has(write.given_up, *owner) && !has(write.answered, *owner) && !seated(*owner)
             });
-            let mut bench = Bench::new(&self.ring, self.partition, |_| true);
+            let mut bench = Fallbacks::new(&self.ring, self.partition, |_| true);
             for (stand_in, _) in write.seats.iter().flatten() {
                 bench.remove(self.ids[usize::from(*stand_in)]);
             }
@@ -227,7 +227,7 @@ impl StandIns {
         if self.bounds.patient && running {
             return;
         }
-        let bench = Bench::new(&self.ring, self.partition, |_| true);
+        let bench = Fallbacks::new(&self.ring, self.partition, |_| true);
         let others = bench.coordinators(DATACENTER).into_iter().map(|id| self.number(id));
         let down = self.bounds.down;
         // Where no owner is reached the first of the others coordinates, in the place of an owner.
@@ -298,8 +298,8 @@ impl StandIns {
         }
     }
 
-    fn hand_back(&self, errand: &Errand) -> HandBack {
-        let mut back = HandBack::default();
+    fn hand_back(&self, errand: &Errand) -> Handoff {
+        let mut back = Handoff::default();
         back.missing(ENTRY, errand.print.into(), &self.ids[..OWNERS]);
         for owner in (0..OWNERS).filter(|owner| has(errand.confirmed, *owner)) {
             back.stored(self.ids[owner]);

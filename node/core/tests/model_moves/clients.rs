@@ -80,7 +80,7 @@ impl Moves {
                 continue;
             };
             if self.acknowledges(&next, node, place).is_some() {
-                self.store(&mut next.nodes[node], !self.weak(Weakness::HandBackNotSynced));
+                self.store(&mut next.nodes[node], !self.weak(Weakness::HandoffNotSynced));
                 next.nodes[node].set(TOOK);
                 self.push(out, Step::HandedBack { node }, next);
             }

@@ -55,7 +55,7 @@ mod world;
 use kvasir_core::explore::{Verdict, Walks, search, walk};
 use model::Moves;
 use rules::{Bounds, Level, Weakness};
-use scenario::Story;
+use scenario::Scenario;
 
 /// The allocator that nodes run with: a search makes and drops millions of states.
 #[global_allocator]
@@ -66,7 +66,7 @@ fn scale() -> usize {
     std::env::var("KVASIR_MODEL_SCALE").ok().and_then(|text| text.parse().ok()).unwrap_or(1)
 }
 
-fn run(name: &str, story: &Story, bounds: Bounds, states: usize) -> Verdict {
+fn run(name: &str, story: &Scenario, bounds: Bounds, states: usize) -> Verdict {
     let started = std::time::Instant::now();
     let verdict = search(&Moves { story: story.clone(), bounds }, states);
     println!("{name}: {verdict} ({:.1?})", started.elapsed());
@@ -74,13 +74,13 @@ fn run(name: &str, story: &Story, bounds: Bounds, states: usize) -> Verdict {
 }
 
 /// The rules hold, and every state was seen.
-fn complete(name: &str, story: &Story, bounds: Bounds) {
+fn complete(name: &str, story: &Scenario, bounds: Bounds) {
     let verdict = run(name, story, bounds, 30_000_000);
     assert!(verdict.is_complete(), "{name}: {verdict}");
 }
 
 /// The rules hold as far as the budget goes, which for most slices is all the way.
-fn holds(name: &str, story: &Story, bounds: Bounds) {
+fn holds(name: &str, story: &Scenario, bounds: Bounds) {
     let states = if scale() > 1 { 30_000_000 } else { 800_000 };
     let verdict = run(name, story, bounds, states);
     assert!(verdict.holds(), "{name}: {verdict}");
@@ -89,12 +89,12 @@ fn holds(name: &str, story: &Story, bounds: Bounds) {
 const CALM: Bounds = Bounds::CALM;
 
 /// `n` replicas in one data center, the last of which is C; D is node `n`.
-fn stable(n: u8) -> (Story, usize, u8) {
-    (Story::of(&[n]), usize::from(n) - 1, n)
+fn stable(n: u8) -> (Scenario, usize, u8) {
+    (Scenario::of(&[n]), usize::from(n) - 1, n)
 }
 
 /// A move of the last slot, with a cancel offered in step 1.
-fn a_move(n: u8) -> Story {
+fn a_move(n: u8) -> Scenario {
     let (mut story, c, d) = stable(n);
     let copying = story.begin(0, c, d);
     story.cancel(copying);
@@ -104,7 +104,7 @@ fn a_move(n: u8) -> Story {
 }
 
 /// A replace of the last slot, with a cancel offered in step 1.
-fn a_replace(n: u8) -> Story {
+fn a_replace(n: u8) -> Scenario {
     let (mut story, c, d) = stable(n);
     let fencing = story.replace(0, c, d);
     story.cancel(fencing);
@@ -114,14 +114,14 @@ fn a_replace(n: u8) -> Story {
 }
 
 /// A rebuild of the last slot's holder.
-fn a_rebuild(n: u8) -> Story {
+fn a_rebuild(n: u8) -> Scenario {
     let (mut story, c, _) = stable(n);
     story.whole_replace(0, c, c as u8);
     story
 }
 
 /// A move that was cancelled, and the same move again.
-fn a_retry() -> Story {
+fn a_retry() -> Scenario {
     let (mut story, c, d) = stable(3);
     let copying = story.begin(0, c, d);
     let back = story.cancel(copying);
@@ -168,14 +168,14 @@ fn a_rebuild_keeps_every_acknowledged_write() {
 #[test]
 fn two_data_centers_keep_the_promise_of_each_level() {
     for (slot, n, name) in [(2, 5, "the larger"), (4, 5, "the smaller")] {
-        let mut story = Story::of(&[3, 2]);
+        let mut story = Scenario::of(&[3, 2]);
         story.whole_replace(0, slot, n);
         for level in [Level::Quorum, Level::Local(u8::from(slot == 4))] {
             let bounds = Bounds { level, ..CALM };
             let name = format!("replace in {name} of 3+2, {level:?}");
             holds(&name, &story, bounds);
         }
-        let mut story = Story::of(&[3, 2]);
+        let mut story = Scenario::of(&[3, 2]);
         story.whole_move(0, slot, n);
         for level in [Level::Quorum, Level::Local(u8::from(slot == 4))] {
             let bounds = Bounds { level, ..CALM };

@@ -2,7 +2,7 @@
 //! `kvasir_core::ring::moves`, or what a weakness leaves of them.
 
 use super::rules::{Bounds, Level, Weakness};
-use super::scenario::Story;
+use super::scenario::Scenario;
 use super::world::*;
 use kvasir_core::explore::Model;
 use kvasir_core::quorum;
@@ -38,7 +38,7 @@ pub enum Step {
 
 /// The model.
 pub struct Moves {
-    pub story: Story,
+    pub story: Scenario,
     pub bounds: Bounds,
 }
 
@@ -118,7 +118,7 @@ impl Moves {
             .then(|| format!("a read at version {version} misses the acknowledged write"))
     }
 
-    /// The stand-in copy is gone, and no holder of the newest version has the write.
+    /// The fallback replica is gone, and no holder of the newest version has the write.
     fn forgets(&self, world: &World) -> Option<String> {
         if world.stand_in.phase != DONE {
             return None;

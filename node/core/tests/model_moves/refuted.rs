@@ -3,11 +3,11 @@
 use kvasir_core::ring::moves::{Holder, Place};
 
 use super::rules::{Bounds, Level, Weakness};
-use super::scenario::Story;
+use super::scenario::Scenario;
 use super::{CALM, a_move, a_rebuild, a_replace, a_retry, run, stable};
 
 /// Searches for the break, prints its length and trace, and holds it to that length.
-fn refuted(name: &str, story: &Story, bounds: Bounds, steps: usize) {
+fn refuted(name: &str, story: &Scenario, bounds: Bounds, steps: usize) {
     let verdict = run(name, story, bounds, 20_000_000);
     let found = verdict.broken_in().unwrap_or_else(|| panic!("{name} is not refuted: {verdict}"));
     println!("{name}: refuted in {found} steps");
@@ -144,14 +144,14 @@ fn merging_from_nodes_that_are_not_fenced() {
 
 #[test]
 fn a_barrier_counted_in_one_data_center_alone() {
-    let mut story = Story::of(&[3, 2]);
+    let mut story = Scenario::of(&[3, 2]);
     story.whole_replace(0, 2, 5);
     refuted("barrier near only", &story, without(Weakness::BarrierNearOnly), 12);
 }
 
 #[test]
 fn a_barrier_counted_over_all_data_centers_alone() {
-    let mut story = Story::of(&[3, 2]);
+    let mut story = Scenario::of(&[3, 2]);
     story.whole_replace(0, 2, 5);
     let bounds = Bounds { level: Level::Local(0), ..without(Weakness::BarrierAllOnly) };
     refuted("barrier over all only", &story, bounds, 12);
@@ -231,7 +231,7 @@ fn a_stand_in_copy_deleted_after_c_alone_took_it() {
 
 #[test]
 fn a_stand_in_copy_acknowledged_before_it_is_synced() {
-    let bounds = Bounds { stand_in: true, restarts: 2, ..without(Weakness::HandBackNotSynced) };
+    let bounds = Bounds { stand_in: true, restarts: 2, ..without(Weakness::HandoffNotSynced) };
     refuted("stand-in, not synced", &a_move(3), bounds, 11);
 }
 

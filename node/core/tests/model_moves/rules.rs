@@ -55,8 +55,8 @@ pub enum Weakness {
     EvidenceNotSynced,
     /// An owner acknowledges before the write is fsynced.
     AckNotSynced,
-    /// An owner acknowledges a hand-back before it is fsynced.
-    HandBackNotSynced,
+    /// An owner acknowledges a handoff before it is fsynced.
+    HandoffNotSynced,
     /// A stand-in deletes its copy when for a moving slot D alone has it.
     BackToNewHolderAlone,
     /// A stand-in deletes its copy when for a moving slot C alone has it.
@@ -87,7 +87,7 @@ pub struct Bounds {
     pub quarantined: u8,
     /// The others erase, while this node holds nothing here, what this node's volume still has.
     pub erased_behind: Option<u8>,
-    /// The write may be counted on a stand-in copy; reads begin once that is deleted.
+    /// The write may be counted on a fallback replica; reads begin once that is deleted.
     pub stand_in: bool,
     pub weakness: Weakness,
 }

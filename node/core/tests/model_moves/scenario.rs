@@ -33,7 +33,7 @@ pub struct Next {
 
 /// The versions that there may be.
 #[derive(Clone, Debug)]
-pub struct Story {
+pub struct Scenario {
     pub versions: Vec<Version>,
     /// Nodes that play the same part from end to end, as ranges of numbers.
     pub alike: Vec<std::ops::Range<usize>>,
@@ -66,7 +66,7 @@ impl Version {
     }
 }
 
-impl Story {
+impl Scenario {
     /// Stable slots, as many as said in each data center, node 0 in the first slot and so on.
     pub fn of(datacenters: &[u8]) -> Self {
         let sizes = datacenters.iter().enumerate();

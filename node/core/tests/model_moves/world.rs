@@ -85,7 +85,7 @@ impl Node {
     }
 }
 
-/// How far the write, the read or the stand-in copy is.
+/// How far the write, the read or the fallback replica is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Errand {
     pub phase: u8,
@@ -97,7 +97,7 @@ pub struct Errand {
 pub const IDLE: u8 = 0;
 /// Under way; for the stand-in: holding a copy that was counted.
 pub const RUNS: u8 = 1;
-/// The write is acknowledged; the stand-in copy is deleted.
+/// The write is acknowledged; the fallback replica is deleted.
 pub const DONE: u8 = 2;
 
 /// A snapshot of C was taken.

@@ -103,7 +103,7 @@ fn stamping_when_sending_is_refuted() {
 
 #[test]
 fn reports_that_come_too_early_are_refuted() {
-    let rules = Rules { counts_hand_backs: false, ..margins(1, 0, 3) };
+    let rules = Rules { counts_handoffs: false, ..margins(1, 0, 3) };
     refuted("report at any time", rules, STAND_IN);
     let late = Bounds { start: Start::DeletedAndLate, carriers: 2, ..STAND_IN };
     refuted("report after two", margins(1, 2, 3), late);
@@ -116,8 +116,8 @@ fn copies_stamped_up_to_the_confirmation_only_is_refuted() {
 }
 
 #[test]
-fn hand_backs_that_are_not_counted_are_refuted() {
-    refuted("hand-backs", Rules { counts_hand_backs: false, ..PRODUCT }, STAND_IN);
+fn handoffs_that_are_not_counted_are_refuted() {
+    refuted("hand-backs", Rules { counts_handoffs: false, ..PRODUCT }, STAND_IN);
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn folding_a_row_by_less_is_refuted() {
     refuted("fold, a row never heard of", rules, Bounds { folds: true, ..LATE });
     let rules = Rules { needs_all_holders: false, ..PRODUCT };
     refuted("fold, all but one", rules, FOLD);
-    let rules = Rules { counts_hand_backs: false, ..PRODUCT };
+    let rules = Rules { counts_handoffs: false, ..PRODUCT };
     refuted("fold, hand-backs", rules, Bounds { folds: true, ..STAND_IN });
     let rules = Rules { syncs_before_confirming: false, ..PRODUCT };
     let bounds = Bounds { lagging_disks: true, crashes: 1, ..FOLD };

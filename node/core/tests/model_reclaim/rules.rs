@@ -17,7 +17,7 @@ pub struct Rules {
     pub margins: Margins,
     pub relay_stamp: RelayStamp,
     /// Whether a generation in which a stand-in held a copy counts as one until which it is on its way.
-    pub counts_hand_backs: bool,
+    pub counts_handoffs: bool,
     /// Whether a set is confirmed at the highest of its holders' generations, or at the lowest.
     pub highest_confirmation: bool,
     /// Whether a set is synced before it is confirmed.
@@ -49,7 +49,7 @@ impl Rules {
     pub const PRODUCT: Rules = Rules {
         margins: Margins::RULE,
         relay_stamp: RelayStamp::BeforeReading,
-        counts_hand_backs: true,
+        counts_handoffs: true,
         highest_confirmation: true,
         syncs_before_confirming: true,
         start_voids: true,

@@ -92,7 +92,7 @@ pub(crate) struct Holder {
     boot: u8,
     started_at: u8,
     backup: Option<(u8, Set)>,
-    /// Its data was set aside; it serves nothing until it was made anew from another holder.
+    /// Its data was set aside; it serves nothing until it was rebuilt from another holder.
     pub(crate) rebuilding: bool,
     pub(crate) erased: bool,
 }
@@ -133,7 +133,7 @@ pub enum Step {
     Relay { from: usize, to: usize },
     RelayReads { from: usize },
     RelaySends,
-    HandBack { to: usize },
+    Handoff { to: usize },
     DropCopy,
     Rise { node: usize },
     SetAside { node: usize },
@@ -339,7 +339,7 @@ impl Reclaim {
         if let Some((_, set)) = world.copy {
             for to in 0..self.bounds.holders {
                 let carrier = Carrier { to: to as u8, stamp: own, set, from_other };
-                send(Step::HandBack { to }, carrier);
+                send(Step::Handoff { to }, carrier);
             }
             out.push((Step::DropCopy, World { copy: None, ..*world }));
         }
@@ -460,7 +460,7 @@ impl Reclaim {
             });
         }
         if world.quarantines < self.bounds.quarantines && memory.context != 0 {
-            // What an older file under the damaged one holds is not shown: it is made anew.
+            // What an older file under the damaged one holds is not shown: it is rebuilt.
             let next = World { quarantines: world.quarantines + 1, ..*world };
             push(Step::Quarantine { node }, next, &|h| {
                 (h.memory, h.disk) = (Set::default(), Set::default());
@@ -592,7 +592,7 @@ impl Reclaim {
     /// What the other member told of its copies.
     fn held(&self, world: &World) -> Held {
         let Some(told) = world.told else { return Held::default() };
-        let mut held = if self.rules.counts_hand_backs { world.held } else { Held::default() };
+        let mut held = if self.rules.counts_handoffs { world.held } else { Held::default() };
         held.note(told.generation.into(), told.lowest.map(u64::from));
         held
     }

@@ -1,4 +1,4 @@
-//! The short way of keys that nothing disturbs: every owner is held for alive and in this data center, this node is one of
+//! The short way of keys that nothing disturbs: every owner is considered alive and in this data center, this node is one of
 //! them, and their partitions do not move. Most requests are of such keys.
 //!
 //! It takes several keys at a time, also of several requests ([`together`]): each replica gets one frame for all of them,
@@ -58,7 +58,7 @@ pub(super) struct Place {
     several: bool,
     /// All of them make digests by the keyed hash.
     keyed_digests: bool,
-    /// All of them compare copies by the leaves of the hash trees.
+    /// All of them compare copies by the leaves of the Merkle trees.
     tree_leaves: bool,
 }
 

@@ -65,7 +65,7 @@ impl Comparing {
 struct Wanted<'a> {
     keys: &'a [&'a Place],
     levels: &'a [Level],
-    /// Those of the hash tree before any of the keys was read, where copies are compared by them.
+    /// Those of the Merkle tree before any of the keys was read, where copies are compared by them.
     leaves: Option<&'a [Option<u64>]>,
 }
 

@@ -15,8 +15,8 @@ use kvasir_core::admin_api::{
 use kvasir_core::id::NodeId;
 use kvasir_storage::StoreStats;
 
-use super::OperationFigures;
-use crate::background::RepairFigures;
+use super::OperationMetrics;
+use crate::background::RepairMetrics;
 use crate::backpressure::PressureStats;
 use crate::coordinator;
 use crate::edge::access::Access;
@@ -24,7 +24,7 @@ use crate::edge::bounds::Bounds;
 use crate::edge::http::stats::HttpStats;
 use crate::edge::redis::stats::RedisStats;
 use crate::peer::PeerStats;
-use crate::replica::{MoveFigures, Shelves};
+use crate::replica::{MoveMetrics, Shelves};
 use crate::tls;
 
 /// The node as its admin port sees it. Probes and figures answer from memory at once; nothing here
@@ -37,7 +37,7 @@ pub trait AdminBackend {
     /// Whether the start is over.
     fn startupz(&self) -> Probe;
     /// Everything that is counted.
-    fn figures(&self) -> Figures;
+    fn figures(&self) -> Metrics;
     /// The cluster as this node sees it.
     fn status(&self) -> LocalBoxFuture<'_, Answered<Status>>;
     /// The newest document, its token secret included; the port takes that out where the caller
@@ -71,7 +71,7 @@ pub trait AdminBackend {
 
 /// What the metrics page is made from.
 #[derive(Debug, Clone)]
-pub struct Figures {
+pub struct Metrics {
     pub node: NodeId,
     /// Version of the binary.
     pub version: String,
@@ -100,17 +100,17 @@ pub struct Figures {
     /// What is kept for others.
     pub shelves: Arc<Shelves>,
     /// Anti-entropy and its tree.
-    pub repair: RepairFigures,
+    pub repair: RepairMetrics,
     /// Copies of partitions that move.
-    pub moves: MoveFigures,
+    pub moves: MoveMetrics,
     /// Operations, and this node's rebuild.
-    pub operations: OperationFigures,
+    pub operations: OperationMetrics,
     /// How far reclaim is.
     pub reclaim: ReclaimLoad,
     /// Batches of reclaim that came to nothing.
     pub reclaim_void: u64,
     /// What the coordinators counted.
-    pub coordination: Arc<coordinator::Figures>,
+    pub coordination: Arc<coordinator::Metrics>,
     /// Stamps heard that were too far ahead of this node's clock to be followed.
     pub stamps_ahead: u64,
     /// By how many milliseconds the stamps that this node gives out are ahead of its clock.
@@ -130,16 +130,16 @@ pub struct Figures {
     /// This node stores no new values for want of room.
     pub disk_full: bool,
     /// Members by what gossip thinks of them, this node included.
-    pub members: MemberFigures,
+    pub members: MemberMetrics,
     /// What gossip counted.
-    pub gossip: GossipFigures,
+    pub gossip: GossipMetrics,
     /// The cluster document.
-    pub ring: RingFigures,
+    pub ring: RingMetrics,
 }
 
 /// What gossip counted since the start.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct GossipFigures {
+pub struct GossipMetrics {
     /// Messages, refusals, changes, questions and alarms.
     pub counters: kvasir_core::gossip::Counters,
     /// How much the node doubts itself now.
@@ -148,7 +148,7 @@ pub struct GossipFigures {
 
 /// Members by liveness.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct MemberFigures {
+pub struct MemberMetrics {
     pub alive: u64,
     /// Suspected.
     pub suspect: u64,
@@ -157,7 +157,7 @@ pub struct MemberFigures {
 
 /// The ring as this node sees it. All zero before the cluster is formed.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct RingFigures {
+pub struct RingMetrics {
     /// Unfinished restores.
     pub restores: usize,
     /// Epoch of the newest document.

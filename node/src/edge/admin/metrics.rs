@@ -16,12 +16,12 @@ use prometheus::process_collector::ProcessCollector;
 use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
 use prometheus::{Registry, TextEncoder};
 
-use super::backend::{Figures, GossipFigures, RingFigures};
-use crate::background::RepairFigures;
+use super::backend::{GossipMetrics, Metrics, RingMetrics};
+use crate::background::RepairMetrics;
 use crate::cluster::Unfit;
 use crate::coordinator;
 use crate::peer::PeerStats;
-use crate::replica::{MoveFigures, Shelves};
+use crate::replica::{MoveMetrics, Shelves};
 use kvasir_core::gossip;
 use kvasir_storage::StoreStats;
 
@@ -29,7 +29,7 @@ use kvasir_storage::StoreStats;
 ///
 /// # Errors
 /// A name or label that the format cannot carry: a defect, since all of them stand in this file.
-pub fn page(figures: &Figures) -> Result<String, prometheus::Error> {
+pub fn page(figures: &Metrics) -> Result<String, prometheus::Error> {
     let mut families = gather(figures);
     let process = Registry::new();
     #[cfg(target_os = "linux")]
@@ -39,7 +39,7 @@ pub fn page(figures: &Figures) -> Result<String, prometheus::Error> {
 }
 
 /// The families of this node, in the order of docs/reference/metrics.md.
-fn gather(figures: &Figures) -> Vec<MetricFamily> {
+fn gather(figures: &Metrics) -> Vec<MetricFamily> {
     let mut page = Page(Vec::new());
     page.node(figures);
     page.gossip(&figures.gossip);
@@ -116,7 +116,7 @@ impl Page {
         self.family(name, MetricType::COUNTER, help, vec![metric]);
     }
 
-    fn repair(&mut self, repair: &RepairFigures) {
+    fn repair(&mut self, repair: &RepairMetrics) {
         let (known, tree) = (&repair.known, &repair.tree);
         let bytes = "Bytes of anti-entropy traffic, including frame headers.";
         let directions: [(Labels<'_>, u64); 2] = [
@@ -125,7 +125,7 @@ impl Page {
         ];
         self.counters("repair_bytes_total", bytes, &directions);
         let keys = "Keys repaired by anti-entropy, on this node or its peer.";
-        self.counter("repair_keys_total", keys, repair.mended);
+        self.counter("repair_keys_total", keys, repair.repaired);
         let results: [(Labels<'_>, u64); 2] = [
             (&[("result", "through")], repair.through),
             (&[("result", "ended_early")], repair.failed),
@@ -168,7 +168,7 @@ impl Page {
         }
     }
 
-    fn moves(&mut self, moves: &MoveFigures) {
+    fn moves(&mut self, moves: &MoveMetrics) {
         let both = |(taken, given): (u64, u64)| -> [([(&'static str, &'static str); 1], u64); 2] {
             [([("direction", "taken")], taken), ([("direction", "given")], given)]
         };
@@ -201,7 +201,7 @@ impl Page {
         self.gauge("moves_leaving_copies", leaving, moves.leaving as f64);
     }
 
-    fn node(&mut self, figures: &Figures) {
+    fn node(&mut self, figures: &Metrics) {
         let node = figures.node.to_string();
         let labels: Labels<'_> = &[
             ("node", &node),
@@ -260,7 +260,7 @@ impl Page {
         self.gauge("disk_full", help, f64::from(u8::from(figures.disk_full)));
     }
 
-    fn gossip(&mut self, figures: &GossipFigures) {
+    fn gossip(&mut self, figures: &GossipMetrics) {
         let counters = &figures.counters;
         let help = "Local health score, 0 (healthy) to 4; higher values slow failure detection.";
         self.gauge("gossip_doubt", help, figures.doubt);
@@ -346,7 +346,7 @@ impl Page {
         self.counters("peer_goodbyes_total", help, &rows);
     }
 
-    fn ring(&mut self, ring: &RingFigures) {
+    fn ring(&mut self, ring: &RingMetrics) {
         let partitions = &ring.partitions;
         let help = "Epoch of the newest cluster document; 0 before the cluster is formed.";
         self.gauge("ring_epoch", help, ring.epoch as f64);
@@ -410,7 +410,7 @@ impl Page {
         }
     }
 
-    fn reclaim(&mut self, figures: &Figures) {
+    fn reclaim(&mut self, figures: &Metrics) {
         let reclaim = &figures.reclaim;
         for (name, help, value) in [
             ("generation", "This node's current reclaim generation.", reclaim.generation),
@@ -437,7 +437,7 @@ impl Page {
         self.gauges("reclaim_held_up", help, &values);
     }
 
-    fn coordination(&mut self, figures: &coordinator::Figures) {
+    fn coordination(&mut self, figures: &coordinator::Metrics) {
         for (name, help, count) in [
             ("reads_hedged", "Hedged reads: reads sent to one extra owner.", &figures.hedged),
             (

@@ -10,8 +10,8 @@ pub mod node;
 mod operation_metrics;
 pub mod routes;
 
-pub use backend::{AdminBackend, Figures, GossipFigures, MemberFigures, RingFigures};
-pub use operation_metrics::OperationFigures;
+pub use backend::{AdminBackend, GossipMetrics, MemberMetrics, Metrics, RingMetrics};
+pub use operation_metrics::OperationMetrics;
 pub use routes::Admin;
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use kvasir_core::ring::{Document, MoveStage, ending};
 
 /// Operations of the newest document.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct OperationFigures {
+pub struct OperationMetrics {
     /// Those that move data and wait for nobody.
     pub running: u64,
     /// Those whose moves wait for a node that is down, serves nothing or is behind.
@@ -21,7 +21,7 @@ pub struct OperationFigures {
     pub rebuilt_bytes: u64,
 }
 
-impl OperationFigures {
+impl OperationMetrics {
     /// What a document and gossip say; `me` is the node whose rebuild is looked at.
     pub fn of(document: &Document, members: &[MemberView], me: NodeId) -> Self {
         let mut figures = Self::default();

@@ -29,14 +29,14 @@ use kvasir_storage::StoreStats;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::background::RepairFigures;
+use crate::background::RepairMetrics;
 use crate::edge::access::Access;
 use crate::edge::access::failures::Port;
 use crate::edge::bounds::Bounds;
 use crate::edge::http::stats::{HttpStats, Operation};
 use crate::peer::PeerStats;
 use crate::remote::Remote;
-use crate::replica::{MoveFigures, Shelves};
+use crate::replica::{MoveMetrics, Shelves};
 
 const NODE: NodeId = NodeId::from_bytes([1; 16]);
 const N1: &str = "01010101-0101-0101-0101-010101010101";
@@ -89,7 +89,7 @@ impl AdminBackend for Fixed {
         Probe::of(vec![])
     }
 
-    fn figures(&self) -> Figures {
+    fn figures(&self) -> Metrics {
         figures()
     }
 
@@ -446,12 +446,12 @@ async fn a_backend_that_hangs_does_not_hang_the_client() {
     assert_eq!(bench.get("/livez").await.status, 200);
 }
 
-fn figures() -> Figures {
+fn figures() -> Metrics {
     let http = Arc::new(HttpStats::default());
     http.answered(Operation::Get, 200, Duration::from_millis(3), 10);
     http.answered(Operation::Get, 503, Duration::from_secs(30), 10);
     http.problem(crate::edge::http::problem::Code::QuorumNotReached);
-    Figures {
+    Metrics {
         tls: Some(crate::tls::Report::new(Default::default(), &Default::default())),
         redis: Arc::default(),
         access: Access::new(true, None, false),
@@ -474,10 +474,10 @@ fn figures() -> Figures {
         },
         peers: Arc::new(PeerStats::default()),
         store: StoreStats { tables_by_level: vec![2, 1], flushes: 7, ..StoreStats::default() },
-        repair: RepairFigures {
-            mended: 4,
+        repair: RepairMetrics {
+            repaired: 4,
             ages: BTreeMap::from([(Partition { k: 6, index: 3 }, 1_500)]),
-            ..RepairFigures::default()
+            ..RepairMetrics::default()
         },
         shelves: Arc::new(Shelves::new(Cap { max_bytes: 1 }, Cap { max_bytes: 1 }, Arc::default())),
         reclaim: ReclaimLoad {
@@ -485,11 +485,11 @@ fn figures() -> Figures {
             held_up_by: vec![HeldUp { node: NODE, why: "copies".to_owned() }],
             ..ReclaimLoad::default()
         },
-        moves: MoveFigures { taken: (5, 1), ..MoveFigures::default() },
-        operations: OperationFigures {
+        moves: MoveMetrics { taken: (5, 1), ..MoveMetrics::default() },
+        operations: OperationMetrics {
             failed: 1,
             rebuilt: [3, 2, 1],
-            ..OperationFigures::default()
+            ..OperationMetrics::default()
         },
         reclaim_void: 0,
         coordination: Arc::default(),
@@ -501,8 +501,8 @@ fn figures() -> Figures {
         store_failures: 3,
         disk_bytes: Some(1 << 41),
         disk_full: true,
-        members: MemberFigures { alive: 2, suspect: 0, down: 1 },
-        gossip: GossipFigures {
+        members: MemberMetrics { alive: 2, suspect: 0, down: 1 },
+        gossip: GossipMetrics {
             counters: gossip::Counters {
                 pings: 5,
                 alarms: BTreeMap::from([(gossip::Alarm::Twin, 1)]),
@@ -510,7 +510,7 @@ fn figures() -> Figures {
             },
             doubt: 2,
         },
-        ring: RingFigures { epoch: 3, members: 3, ..RingFigures::default() },
+        ring: RingMetrics { epoch: 3, members: 3, ..RingMetrics::default() },
     }
 }
 
@@ -572,7 +572,7 @@ fn families(page: &str) -> BTreeMap<String, (String, String)> {
 
 #[test]
 fn a_fresh_node_has_a_page() {
-    let fresh = Figures {
+    let fresh = Metrics {
         store: StoreStats::default(),
         disk_free_bytes: None,
         disk_bytes: None,

@@ -96,12 +96,12 @@ pub struct Lender<S> {
 }
 
 /// The same, and the guests that come to it.
-pub struct Lending<S> {
+pub struct ConnectionMigration<S> {
     pub lender: Lender<S>,
     pub guests: mpsc::Receiver<Guest<S>>,
 }
 
-impl<S> Lending<S> {
+impl<S> ConnectionMigration<S> {
     /// One for each of so many workers.
     pub fn among(workers: usize, seats: usize, detach: Detach<S>) -> Vec<Self> {
         let (senders, receivers): (Vec<_>, Vec<_>) =

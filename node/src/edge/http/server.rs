@@ -30,7 +30,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::connection::{FAULT_TARGET, Quiet, Screened, Shared};
-use super::connection_migration::{Guest, Lender, Lending, Resting};
+use super::connection_migration::{ConnectionMigration, Guest, Lender, Resting};
 use super::content::Answer;
 use super::framing::Fault;
 use super::limits::HttpLimits;
@@ -117,7 +117,7 @@ impl<H: Handler> Server<H> {
     pub async fn run_with<A: Accept>(
         self: Rc<Self>,
         mut listener: A,
-        mut lending: Option<Lending<A::Stream>>,
+        mut lending: Option<ConnectionMigration<A::Stream>>,
         mut drain: watch::Receiver<bool>,
         grace: Duration,
     ) {
@@ -422,8 +422,10 @@ impl Drop for InFlight {
 }
 
 /// The next connection that another worker lends this one. `None`: no more will come.
-async fn next_guest<S>(lending: &mut Option<Lending<S>>) -> Option<(Guest<S>, Lender<S>)> {
-    let Lending { lender, guests } = lending.as_mut()?;
+async fn next_guest<S>(
+    lending: &mut Option<ConnectionMigration<S>>,
+) -> Option<(Guest<S>, Lender<S>)> {
+    let ConnectionMigration { lender, guests } = lending.as_mut()?;
     Some((guests.recv().await?, lender.clone()))
 }
 

@@ -81,7 +81,7 @@ impl PeerHandler for Echo {
                     sleep(Duration::from_millis(wait.unwrap_or(0))).await;
                     Reply::Set(key)
                 }
-                Request::HandBack { bucket, .. } => {
+                Request::Handoff { bucket, .. } => {
                     let wait = std::str::from_utf8(&bucket).ok().and_then(|b| b.parse().ok());
                     sleep(Duration::from_millis(wait.unwrap_or(0))).await;
                     Reply::HandedBack { pause_ms: 0 }

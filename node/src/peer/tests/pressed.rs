@@ -5,7 +5,7 @@ use crate::backpressure::{Full, Work};
 
 fn hand_back(bucket: &str) -> Request {
     let bucket = Bytes::copy_from_slice(bucket.as_bytes());
-    Request::HandBack { bucket, key: Bytes::from_static(b"k"), set: Bytes::from_static(b"set") }
+    Request::Handoff { bucket, key: Bytes::from_static(b"k"), set: Bytes::from_static(b"set") }
 }
 
 fn refused(result: &Result<Reply, CallError>) -> bool {
@@ -31,7 +31,7 @@ fn what_can_wait_takes_an_eighth_and_leaves_the_rest_to_clients() {
         assert_eq!((taken, backs.iter().filter(|r| refused(r)).count()), (2, 8));
         let done = reads.iter().filter(|r| **r == set("k")).count();
         assert_eq!((done, reads.iter().filter(|r| refused(r)).count()), (16, 4));
-        assert_eq!(b.pressure.refused(Work::HandBack, Full::Count), 8);
+        assert_eq!(b.pressure.refused(Work::Handoff, Full::Count), 8);
         assert_eq!(b.pressure.refused(Work::Replica, Full::Count), 4);
         assert_eq!(b.pressure.held(Work::Replica), (0, 0));
         let gossip = Request::Gossip(Bytes::from_static(b"hello"));

@@ -156,7 +156,7 @@ fn what_was_salvaged_or_kept_without_a_tree_is_read_again() {
 }
 
 #[test]
-fn a_wrong_leaf_is_counted_named_and_mended() {
+fn a_wrong_leaf_is_counted_named_and_repaired() {
     let disk = MemoryDisk::new();
     let open = Open::at(&disk, Some(SECRET));
     (0..200).for_each(|number| open.put(number, Some(record(1, 20, true))));

@@ -65,7 +65,7 @@ pub(crate) struct Log {
     now_ms: AtomicU64,
     /// When the write that is due or under way was asked for, `u64::MAX` if there is none.
     job_since_ms: AtomicU64,
-    pub(crate) figures: Figures,
+    pub(crate) figures: Metrics,
 }
 
 /// Who runs the log's jobs. Called without any lock of the log.
@@ -79,7 +79,7 @@ pub(crate) trait Owner: Send + Sync {
 
 /// Counters of the log.
 #[derive(Default)]
-pub(crate) struct Figures {
+pub(crate) struct Metrics {
     pub(crate) syncs: Count,
     pub(crate) batches: Count,
     pub(crate) bytes_written: Count,
@@ -143,7 +143,7 @@ impl Log {
         next_id: u64,
         closed: Vec<ClosedSegment>,
     ) -> Arc<Self> {
-        let figures = Figures::default();
+        let figures = Metrics::default();
         figures.bytes_on_disk.add(closed.iter().map(|segment| segment.bytes).sum());
         Arc::new(Self {
             disk,

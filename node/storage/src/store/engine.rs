@@ -86,12 +86,12 @@ pub(crate) struct Engine {
     pub(crate) synced_ms: AtomicU64,
     pub(crate) dir_lock: Mutex<Option<Arc<dyn DirLock>>>,
     pub(crate) recovery: Recovery,
-    pub(crate) figures: Figures,
+    pub(crate) figures: Metrics,
 }
 
 /// Counters of the parts that have none of their own.
 #[derive(Default)]
-pub(crate) struct Figures {
+pub(crate) struct Metrics {
     pub(crate) memtable_hits: Count,
     pub(crate) pool_reads: Count,
     pub(crate) waiting_reads: Count,

@@ -7,7 +7,7 @@
 //! a memtable of them, and are looked up in the order of their keys. A directory with data but no manifest is
 //! damage, never an empty store.
 
-use super::engine::{Engine, Figures, State};
+use super::engine::{Engine, Metrics, State};
 use super::flush::Flushing;
 use super::key_locks::Turns;
 use super::ranges::{RangeDrop, Ranges};
@@ -113,7 +113,7 @@ pub(crate) fn open(
         synced_ms: AtomicU64::new(0),
         dir_lock: Mutex::new(Some(Arc::from(dir_lock))),
         recovery,
-        figures: Figures::default(),
+        figures: Metrics::default(),
         options,
     });
     engine.log.belongs_to(Box::new(LogOwner(Arc::downgrade(&engine))));

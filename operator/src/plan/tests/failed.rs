@@ -44,7 +44,7 @@ fn what_failed_stands_in_a_condition_with_the_reason_and_holds_nothing_up() {
 }
 
 #[test]
-fn a_token_that_was_just_made_anew_is_tried_until_nodes_can_have_read_it() {
+fn a_token_that_was_just_rebuilt_is_tried_until_nodes_can_have_read_it() {
     let snapshot = scene(4, 3).snapshot();
     let joining = plan(&snapshot);
     let mut refused = next(&snapshot, &joining);

@@ -14,7 +14,7 @@ fn crowded(nodes: i32, shared: bool) -> Snapshot {
         pod.worker.clear();
         (pod.unplaced, pod.running, pod.ready_for) = (FULL.to_owned(), false, None);
         pod.node = NodeSeen::Unasked;
-        // It was made anew since.
+        // It was rebuilt since.
         pod.alone = !shared;
         let spec = &snapshot.cluster.spec;
         pod.inputs = inputs(spec, &racks::of(spec)[0]);

@@ -96,7 +96,7 @@ pub struct Nodes {
     pub refuses: Option<&'static str>,
     /// Moves begin and get no further than their first step.
     pub moves_stand: bool,
-    /// Nodes that keep stand-in copies.
+    /// Nodes that keep fallback replicas.
     pub keeping: BTreeSet<NodeId>,
     /// Nodes that refused each other for their certificates.
     pub apart: Vec<String>,

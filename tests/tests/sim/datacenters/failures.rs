@@ -8,7 +8,7 @@ use kvasir::planted::Planted;
 use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::check::{Demand, Evidence, Outcome, judge};
 use kvasir_tests::load::{Clock, Recorder, settle};
-use kvasir_tests::sim::{Story, hunt, run};
+use kvasir_tests::sim::{Scenario, hunt, run};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -71,7 +71,7 @@ fn with_a_data_center_dead_the_other_goes_on_and_both_are_equal_afterwards() {
 #[test]
 fn with_the_link_between_cut_both_go_on_and_are_equal_afterwards() {
     run(async {
-        // Only anti-entropy mends: neither hints nor reads.
+        // Only anti-entropy repairs: neither hints nor reads.
         let mut sim = two_centers(4, 6, &["repair.interval=5s"]);
         sim.planted = Planted::default().with_trees_alone();
         sim.form(3).await;
@@ -160,6 +160,6 @@ fn stand_ins_stay_in_their_data_center_and_hand_back_to_both() {
 
 #[test]
 fn random_stories_of_two_data_centers_break_no_rule() {
-    let found = hunt::hunt(0..4, Story::centers);
+    let found = hunt::hunt(0..4, Scenario::centers);
     found.assert_good();
 }

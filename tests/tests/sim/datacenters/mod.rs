@@ -1,5 +1,5 @@
 //! Two data centers in simulation: what each level promises while one of them is dead or cut off, how often
-//! a write crosses over, who stands in, and that both hold the same again when all is mended.
+//! a write crosses over, who stands in, and that both hold the same again when all is repaired.
 //!
 //! `crossing` counts what goes from one to the other, `failures` kills and cuts, `membership` lets nodes join
 //! and leave, `refusals` asks for what makes no sense.

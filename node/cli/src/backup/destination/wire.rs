@@ -153,7 +153,7 @@ impl Connector {
     }
 }
 
-/// Everything is tried again but what a person has to mend: all requests may be done twice.
+/// Everything is tried again but what a person has to repair: all requests may be done twice.
 fn broken(why: Broken) -> HttpError {
     let kind = match why {
         Broken::NotSent(_) => HttpErrorKind::Connect,

@@ -244,7 +244,7 @@ fn writes() -> impl Strategy<Value = Vec<Write>> {
 
 proptest! {
     /// Whatever two stores hold, whatever the depth of their trees and the size of their pages: after one
-    /// exchange both hold the merge, exactly the keys that differed were mended, and another exchange is one
+    /// exchange both hold the merge, exactly the keys that differed were repaired, and another exchange is one
     /// question. No message is longer than its bound, give or take one set.
     #[test]
     fn two_stores_converge(
@@ -282,14 +282,14 @@ proptest! {
         let cost = meet(&mut one, &mut other, limits.clone());
         prop_assert_eq!(&one.sets, &all);
         prop_assert_eq!(&other.sets, &all);
-        prop_assert_eq!(cost.tally.mended, differ.len() as u64);
+        prop_assert_eq!(cost.tally.repaired, differ.len() as u64);
         let again = meet(&mut one, &mut other, limits);
         prop_assert_eq!(again.tally, Tally { asks: 1, ..Tally::default() });
     }
 }
 
 #[test]
-fn only_one_bucket_is_mended_when_only_one_was_asked_for() {
+fn only_one_bucket_is_repaired_when_only_one_was_asked_for() {
     let (mut one, mut other) = (Side::new(16, 999), Side::new(16, 999));
     for number in 0..200 {
         let set = write(1, 1, &SiblingSet::new(), Some("v".into()));
@@ -298,7 +298,7 @@ fn only_one_bucket_is_mended_when_only_one_was_asked_for() {
     }
     let limits = Limits { bucket: Some(Bytes::from_static(BUCKETS[0])), ..Limits::default() };
     let cost = meet(&mut one, &mut other, limits);
-    assert_eq!(cost.tally.mended, 100);
+    assert_eq!(cost.tally.repaired, 100);
     for side in [&one, &other] {
         let first = side.sets.keys().filter(|p| p[9..10] == *BUCKETS[0]).count();
         assert!(first == 100 && side.sets.len() < 200);
@@ -384,7 +384,7 @@ fn three_hundred_differences_cost_little() {
         begun.elapsed(),
         equal.bytes
     );
-    assert_eq!((differ.len(), cost.tally.mended), (300, 300));
+    assert_eq!((differ.len(), cost.tally.repaired), (300, 300));
     assert!(one.sets == all && other.sets == all);
     assert!(cost.bytes < 200_000 && cost.largest < PAGE_BYTES);
     assert!(equal.bytes < 8 * 8 + 32 && equal.tally.asks == 1);

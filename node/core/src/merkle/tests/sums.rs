@@ -135,7 +135,7 @@ proptest! {
 }
 
 #[test]
-fn leaves_that_are_wrong_are_named_and_mended_beside_writers() {
+fn leaves_that_are_wrong_are_named_and_repaired_beside_writers() {
     let (tree, mut keys) = (Tree::new(BITS_MIN), BTreeMap::new());
     for key in 0..2_000_u16 {
         keys.insert(hash(key), u64::from(key) + 1);

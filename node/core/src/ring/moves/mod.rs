@@ -11,7 +11,7 @@
 //! cancel            Copying C,D or Fencing D (from C) -Cancel-> Stable C
 //! ```
 //!
-//! | place | a write counts here when stored by | a read asks | a stand-in copy needs |
+//! | place | a write counts here when stored by | a read asks | a fallback replica needs |
 //! |---|---|---|---|
 //! | `Stable` | the holder | the holder | the holder |
 //! | `Copying` (step 1) | C and D, as one | C | C and D |

@@ -99,7 +99,7 @@ impl<N: Copy + Eq> Place<N> {
         asked.peek().is_some() && asked.all(stored)
     }
 
-    /// Whether the slot has taken a stand-in copy over, so that (all slots of one version having
+    /// Whether the slot has taken a fallback replica over, so that (all slots of one version having
     /// done so) the copy may be deleted. In `Fencing` nobody can take it over: the copy waits.
     pub fn handed_back(&self, stored: impl Fn(Holder<N>) -> bool) -> bool {
         self.acknowledged(stored)

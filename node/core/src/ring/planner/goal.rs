@@ -17,7 +17,7 @@ pub enum Goal {
     Drain(BTreeSet<NodeId>),
     /// `by` takes the place of `dead`, which goes.
     Replace {
-        /// The member whose copies are made anew.
+        /// The member whose copies are rebuilt.
         dead: NodeId,
         /// The node that comes instead; a member already, or not.
         by: NodeId,

@@ -1,4 +1,4 @@
-//! Figures of one data center's table: how even it is, how many partners nodes have, and how likely
+//! Metrics of one data center's table: how even it is, how many partners nodes have, and how likely
 //! two or three machines that die together cost a quorum.
 //!
 //! The chances are exact, by counting: the sets of up to three machines that hold too many copies of
@@ -12,7 +12,7 @@ use super::Cluster;
 use crate::id::NodeId;
 use crate::ring::partners::Partners;
 
-/// Figures of a table, slots that move counted where they are.
+/// Metrics of a table, slots that move counted where they are.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Measures {
     /// Nodes of weight above 0.

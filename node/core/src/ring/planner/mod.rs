@@ -22,7 +22,7 @@
 //!
 //! Newcomers take slots in their own machine, rack or zone first (`slots.rs`), so the moves of a partition can be
 //! made one at a time in any order and every table between keeps the rules; while a slot moves, the node that gets
-//! it shares no machine with another owner. `next_batch` says which moves may start, within limits per node. `risk`
+//! it shares no machine with another owner. The driver says which moves may start, within limits per node. `risk`
 //! says how few machines cost a quorum before, during and after; `measure` counts exactly which part of all pairs
 //! and triples of machines does. What cannot be planned is refused with a reason (`PlanRefused`).
 //!
@@ -35,7 +35,6 @@
 //! so it has more partners than 16; forty that join one by one bring the mean down to 12.8 all the same, since what
 //! they take is chosen to part others.
 
-mod batch;
 mod flow;
 mod goal;
 mod measure;
@@ -53,7 +52,6 @@ use super::progress::{MoveRecord, MoveStage};
 use crate::id::NodeId;
 
 pub use super::failure_domains::{PlaceKind, PlanWarning};
-pub use batch::{Limits, next_batch};
 pub use goal::{Goal, PlanRefused};
 pub use measure::{Count, Measures, measure};
 pub use risk::{Risk, Weakest, risk};

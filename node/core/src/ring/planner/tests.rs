@@ -1,6 +1,7 @@
 //! Plans of random clusters through random changes: every rule in every table on the way, shares to
 //! the slot, and movement beside an optimum that is computed in another way.
 
+mod batch;
 mod examples;
 mod large;
 mod optimum;
@@ -9,6 +10,7 @@ mod random;
 use super::*;
 use crate::ring::MemberState;
 use crate::ring::layout::plan_first;
+use batch::{Limits, next_batch};
 
 /// Node number `number` of these tests.
 fn id(number: usize) -> NodeId {

@@ -4,7 +4,7 @@
 //! value whose place it took, and for every replica the set of writes it knows of. What a replica must
 //! show is the maximal ones: those that no other known write had seen or took the place of. Random runs write with tokens
 //! of any age, merge replicas, deliver deltas late and repeatedly, restart nodes with their unsynced tail lost, and let
-//! records vanish (hand-back, erase). Everything passes through its bytes on the way.
+//! records vanish (hinted handoff, erase). Everything passes through its bytes on the way.
 
 use std::collections::BTreeSet;
 

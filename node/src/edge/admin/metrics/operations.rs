@@ -1,10 +1,10 @@
 //! The families of operations and of this node's rebuild.
 
 use super::{Labels, Page};
-use crate::edge::admin::OperationFigures;
+use crate::edge::admin::OperationMetrics;
 
 impl Page {
-    pub(super) fn operations(&mut self, figures: &OperationFigures) {
+    pub(super) fn operations(&mut self, figures: &OperationMetrics) {
         let states: [(Labels<'_>, f64); 3] = [
             (&[("state", "running")], figures.running as f64),
             (&[("state", "waiting")], figures.waiting as f64),

@@ -18,7 +18,7 @@ use kvasir_core::admin_api::{
     OperationStatus, Probe, Problem, RepairRequest, RepairStatus, ReplicaRead, Status,
 };
 
-use super::backend::{AdminBackend, Figures};
+use super::backend::{AdminBackend, Metrics};
 use crate::cluster::{Changes, Control, changes};
 use crate::shared::Shared;
 
@@ -81,7 +81,7 @@ impl AdminBackend for Backend {
         Probe::of(vec![Check::new(CHECK_RECOVERY, true)])
     }
 
-    fn figures(&self) -> Figures {
+    fn figures(&self) -> Metrics {
         report::figures(&self.shared, &self.control)
     }
 

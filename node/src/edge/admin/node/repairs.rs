@@ -11,20 +11,20 @@ use kvasir_core::admin_api::{
 use kvasir_core::merkle::{Cause, Past, Scope};
 
 use super::{Backend, problem};
-use crate::background::RepairFigures;
+use crate::background::RepairMetrics;
 
 impl Backend {
     /// How far anti-entropy is.
     pub(super) fn repair_status(&self) -> RepairStatus {
         let figures = self.shared.repairs.figures();
-        let RepairFigures { on, paused, round, known, first, past, tree, .. } = figures;
+        let RepairMetrics { on, paused, round, known, first, past, tree, .. } = figures;
         let round = round.unwrap_or_default();
         RepairStatus {
             running: !round.finished && round.total > 0,
             comparisons_total: round.total,
             comparisons_done: round.done,
             comparisons_skipped: round.skipped,
-            keys_repaired: round.mended,
+            keys_repaired: round.repaired,
             exchanged_bytes: round.bytes,
             bucket: round.scope.bucket.map(|b| String::from_utf8_lossy(&b).into_owned()),
             operation: round.scope.operation,
@@ -34,7 +34,7 @@ impl Backend {
             never_compared: known.never,
             oldest_comparison_ms: known.oldest_ms,
             comparisons_ever: figures.through + figures.failed,
-            keys_repaired_ever: figures.mended,
+            keys_repaired_ever: figures.repaired,
             bytes_ever: figures.sent_bytes + figures.received_bytes,
             compared_first: first
                 .into_iter()
@@ -98,6 +98,6 @@ fn comparison(past: Past) -> Comparison {
         },
         partitions: past.partitions,
         equal: past.equal,
-        keys_repaired: past.mended,
+        keys_repaired: past.repaired,
     }
 }

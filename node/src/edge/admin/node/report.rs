@@ -16,9 +16,9 @@ use kvasir_storage::StoreStats;
 
 use crate::backpressure::{Full, Work};
 use crate::cluster::{Control, Unfit};
-use crate::edge::admin::{Figures, GossipFigures, MemberFigures, OperationFigures, RingFigures};
+use crate::edge::admin::{GossipMetrics, MemberMetrics, Metrics, OperationMetrics, RingMetrics};
 use crate::edge::bounds::{self, Bounds};
-use crate::replica::MoveFigures;
+use crate::replica::MoveMetrics;
 use crate::shared::Shared;
 use crate::tls::{PORTS, Port, Report, Tls};
 
@@ -142,7 +142,7 @@ fn reclaim(shared: &Shared, control: &Control) -> ReclaimLoad {
     }
 }
 
-/// What the disk lost; none while it is sound, and once all that was lost was made anew.
+/// What the disk lost; none while it is sound, and once all that was lost was rebuilt.
 pub(super) fn damage(stores: &[&StoreStats]) -> Option<DiskDamage> {
     let sum = |of: fn(&StoreStats) -> u64| stores.iter().map(|stats| of(stats)).sum();
     let damage = DiskDamage {
@@ -186,14 +186,14 @@ fn handoff(shared: &Shared) -> Option<HandoffLoad> {
 }
 
 /// Everything that is counted.
-pub fn figures(shared: &Shared, control: &Control) -> Figures {
+pub fn figures(shared: &Shared, control: &Control) -> Metrics {
     let now = control.now_ms();
     let members = control.gossip.borrow().members(now);
     let count = |status| members.iter().filter(|m| m.status == status).count() as u64;
     let store = shared.replica.store();
     let node = &shared.config.node;
     let (stamps_ahead, stamps_lead_ms) = shared.replica.stamps();
-    Figures {
+    Metrics {
         node: shared.identity.node,
         version: env!("CARGO_PKG_VERSION").to_string(),
         rack: node.rack.clone(),
@@ -222,12 +222,12 @@ pub fn figures(shared: &Shared, control: &Control) -> Figures {
         disk_free_bytes: control.disk_free.get(),
         disk_bytes: shared.replica.room().total(),
         disk_full: shared.replica.is_full(),
-        members: MemberFigures {
+        members: MemberMetrics {
             alive: count(gossip::Status::Alive),
             suspect: count(gossip::Status::Suspect),
             down: count(gossip::Status::Down),
         },
-        gossip: GossipFigures {
+        gossip: GossipMetrics {
             counters: control.gossip.borrow().counters().clone(),
             doubt: control.gossip.borrow().doubt(),
         },
@@ -235,25 +235,25 @@ pub fn figures(shared: &Shared, control: &Control) -> Figures {
     }
 }
 
-fn moves(shared: &Shared, control: &Control) -> MoveFigures {
+fn moves(shared: &Shared, control: &Control) -> MoveMetrics {
     let formed = control.formed.borrow();
     let document = formed.as_ref().map(|formed| formed.ring.document());
     shared.moving.tally.figures(document, shared.identity.node)
 }
 
-fn operations(shared: &Shared, control: &Control, members: &[MemberView]) -> OperationFigures {
+fn operations(shared: &Shared, control: &Control, members: &[MemberView]) -> OperationMetrics {
     let formed = control.formed.borrow();
     let document = formed.as_ref().map(|formed| formed.ring.document());
-    let figures = |document| OperationFigures::of(document, members, shared.identity.node);
+    let figures = |document| OperationMetrics::of(document, members, shared.identity.node);
     document.map(figures).unwrap_or_default()
 }
 
-fn ring_figures(shared: &Shared, control: &Control, members: &[MemberView]) -> RingFigures {
+fn ring_figures(shared: &Shared, control: &Control, members: &[MemberView]) -> RingMetrics {
     let formed = control.formed.borrow();
-    let Some(formed) = formed.as_ref() else { return RingFigures::default() };
+    let Some(formed) = formed.as_ref() else { return RingMetrics::default() };
     let (counts, all) = owned(&formed.ring);
     let mine = counts.get(&shared.identity.node).copied().unwrap_or(0);
-    RingFigures {
+    RingMetrics {
         epoch: formed.ring.epoch(),
         members: formed.ring.document().members.len() as u64,
         restores: formed.ring.document().restores.0.len(),

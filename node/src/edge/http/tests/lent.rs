@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::slow::until_closed;
 use super::*;
-use crate::edge::http::connection_migration::{Detached, Lender, Lending, seats};
+use crate::edge::http::connection_migration::{ConnectionMigration, Detached, Lender, seats};
 use crate::edge::http::server::{Accept, LIGHT_RUN};
 use crate::remote::{Remote, Shown};
 
@@ -53,7 +53,7 @@ impl Pair {
         let (host, home) = (Bench::with(limits.clone()), Bench::with(limits));
         host.put("/v1/kv/b/who", "", "host").await;
         home.put("/v1/kv/b/who", "", "home").await;
-        let lendings = Lending::among(2, seats, detach);
+        let lendings = ConnectionMigration::among(2, seats, detach);
         let lender = lendings[0].lender.clone();
         let (door, accepted) = mpsc::unbounded_channel();
         let listeners = [mpsc::unbounded_channel().1, accepted].map(Encrypted);

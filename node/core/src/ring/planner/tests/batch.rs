@@ -1,4 +1,4 @@
-//! Which moves may start next.
+//! A scheduler of moves, with which tests check that a plan can be carried out step by step.
 //!
 //! One slot of a partition at a time, in whichever data center; many partitions at once, as far as
 //! each node has hands free. A move may start when its slot is still with the node that gives it and
