@@ -232,7 +232,7 @@ mod tests {
         let key = |text: &str| serde_json::from_str::<Listed>(text).unwrap().key();
         assert_eq!(key(r#"{"key_b64":"AP8=","siblings":1,"bytes":0}"#), Ok(vec![0, 255]));
         for text in [r#"{"siblings":1,"bytes":0}"#, r#"{"key_b64":"%","siblings":1,"bytes":0}"#] {
-            assert!(key(text).unwrap_err().message.contains("cannot be read"), "{text}");
+            assert!(key(text).unwrap_err().message.contains("invalid list response"), "{text}");
         }
     }
 }

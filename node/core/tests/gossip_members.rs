@@ -3,7 +3,7 @@
 //!
 //! Only the pure core runs here: every member is a [`Gossip`], time is the head of a queue, messages
 //! are events that are delayed by up to 40 ms and lost by a drawn number. `cargo test -p kvasir-core
-//! --test gossip_members -- --nocapture` prints the table. `KVASIR_GOSSIP_MEMBER_HOURS` makes the
+//! --test gossip_members -- --ignored --nocapture` prints the table. `KVASIR_GOSSIP_MEMBER_HOURS` makes the
 //! search for false deaths longer.
 
 use std::cmp::Reverse;
@@ -320,12 +320,14 @@ fn member_hours(default: u64) -> u64 {
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn a_hundred_members() {
     measure(100, member_hours(50));
 }
 
 /// False deaths are looked for among a hundred, unless the search is to be long.
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn many_members() {
     match member_hours(0) {
         0 => measure(400, 0),

@@ -290,7 +290,7 @@ mod tests {
         deep.store(&disk, dir).unwrap();
         let refused = Manifest::load(&disk, dir).unwrap_err();
         assert!(matches!(refused, OpenError::TooManyLevels { levels: 8, known: 7, .. }));
-        assert!(refused.to_string().contains("8 levels"), "{refused}");
+        assert!(refused.to_string().contains("8 SSTable levels"), "{refused}");
         write_sidecar(&disk, dir, 7, b"state").unwrap();
         assert_eq!(read_sidecar(&disk, dir, 7), Ok(b"state".to_vec()));
         assert!(matches!(read_sidecar(&disk, dir, 8), Err(OpenError::Damaged(_))));

@@ -21,6 +21,7 @@ fn with_cluster(script: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs curl: tests/run slow"]
 fn clients_and_backups_wait_for_a_restore_which_keeps_to_its_backup() {
     with_cluster(
         r#"
@@ -75,6 +76,7 @@ fn selections_are_named_and_values_keep_their_own_expiry() {
 }
 
 #[test]
+#[ignore = "needs curl: tests/run slow"]
 fn a_cluster_with_an_access_file_is_backed_up_with_its_settings_and_locked_only_by_admins() {
     with_cluster(
         r#"

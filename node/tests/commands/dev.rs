@@ -109,6 +109,7 @@ fn assert_all(server: &str, count: u32, step: usize) {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn an_import_ends_without_a_failed_write_though_a_node_is_killed() {
     let folder = tempfile::tempdir().unwrap();
     let mut dev = Dev::start(&folder.path().join("cluster"));
@@ -133,6 +134,7 @@ fn an_import_ends_without_a_failed_write_though_a_node_is_killed() {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn a_killed_import_goes_on_where_it_was() {
     let folder = tempfile::tempdir().unwrap();
     let dev = Dev::start(&folder.path().join("cluster"));
@@ -178,6 +180,7 @@ fn a_kept_cluster_is_started_again_with_its_data() {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn links_break_and_heal_and_the_lesson_shows_what_follows() {
     let folder = tempfile::tempdir().unwrap();
     let mut dev = Dev::start(&folder.path().join("cluster"));
@@ -204,6 +207,7 @@ fn links_break_and_heal_and_the_lesson_shows_what_follows() {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn one_of_two_data_centers_is_killed_and_the_other_goes_on() {
     let folder = tempfile::tempdir().unwrap();
     let shape = ["--nodes", "6", "--datacenters", "2"];
@@ -232,6 +236,7 @@ fn one_of_two_data_centers_is_killed_and_the_other_goes_on() {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn a_node_joins_and_another_leaves_and_every_word_stays() {
     let folder = tempfile::tempdir().unwrap();
     let keep = folder.path().join("cluster");
@@ -325,6 +330,7 @@ fn exec_passes_urls_and_status_on() {
 }
 
 #[test]
+#[ignore = "needs curl: tests/run slow"]
 fn everything_is_encrypted_on_demand_and_the_printed_lines_work() {
     let base = free_base();
     let script = format!(

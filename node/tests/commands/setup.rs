@@ -99,6 +99,7 @@ fn a_single_node_is_ready_by_itself_and_leaves_other_files_alone() {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
 fn dev_manages_a_cluster_that_allows_nobody_anything() {
     let said = run("echo 'users: {anonymous: {cluster: none}}' >access.yaml
         dev=\"kvasir dev --base-port $BASE --set access.file=access.yaml\"

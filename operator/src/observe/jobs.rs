@@ -186,6 +186,6 @@ mod tests {
         let waiting =
             json!({"reason": "CreateContainerConfigError", "message": "secret \"s3\" not found"});
         let said = complaint(&job(json!([])), pod(json!({"waiting": waiting})));
-        assert_eq!(said, "pod p waits: CreateContainerConfigError: secret \"s3\" not found");
+        assert_eq!(said, "pod p is waiting: CreateContainerConfigError: secret \"s3\" not found");
     }
 }

@@ -70,6 +70,7 @@ async fn a_new_cluster_has_certificates_before_its_first_pod_and_requires_them()
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn a_plain_cluster_comes_to_require_certificates_and_back() {
     let bench = Bench::formed(|_| {}).await;
     let mut life = bench.life(None);

@@ -150,6 +150,7 @@ async fn row(change: &Change, slow: bool) -> usize {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn the_operator_dies_at_every_write_and_the_cluster_ends_the_same() {
     for change in CHANGES {
         let writes = row(change, false).await;
@@ -158,6 +159,7 @@ async fn the_operator_dies_at_every_write_and_the_cluster_ends_the_same() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn the_same_in_a_world_that_is_slow() {
     for change in CHANGES.iter().filter(|change| !change.repeats()) {
         row(change, true).await;
@@ -165,6 +167,7 @@ async fn the_same_in_a_world_that_is_slow() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn a_cluster_deleted_at_any_write_of_its_creation_leaves_only_volumes_and_comes_back() {
     let whole = Bench::new();
     whole.create(|_| {});
@@ -216,6 +219,7 @@ async fn late(change: &Change, write: usize, life: &Life) -> Bench {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn a_write_of_a_leader_that_is_no_more_arrives_when_its_successor_is_done() {
     for change in CHANGES.iter().filter(|change| !change.repeats()) {
         let base = base(change).await;
@@ -239,6 +243,7 @@ async fn a_write_of_a_leader_that_is_no_more_arrives_when_its_successor_is_done(
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn a_leader_that_lost_its_lease_stops_before_its_next_write() {
     for change in CHANGES.iter().filter(|change| !change.repeats()) {
         let base = base(change).await;
@@ -270,6 +275,7 @@ async fn a_leader_that_lost_its_lease_stops_before_its_next_write() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn two_operators_at_once_do_the_work_of_one() {
     for change in CHANGES {
         let base = base(change).await;

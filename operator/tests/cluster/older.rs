@@ -29,6 +29,7 @@ async fn statuses(bench: &mut Bench, to: i32) -> Vec<Value> {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn an_older_status_at_any_moment_does_not_rewind_the_ring() {
     let mut bench = Bench::formed(|_| {}).await;
     bench.slow = true;
@@ -149,36 +150,43 @@ async fn a_snapshot_of_the_middle(name: &str) {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn a_snapshot_of_a_scale_up_does_not_rewind_the_ring() {
     a_snapshot_of_the_middle("scale up").await;
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn a_snapshot_of_a_scale_up_by_two_does_not_rewind_the_ring() {
     a_snapshot_of_the_middle("scale up by two").await;
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn a_snapshot_of_a_scale_down_does_not_rewind_the_ring() {
     a_snapshot_of_the_middle("scale down").await;
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn a_snapshot_of_a_scale_down_by_two_does_not_rewind_the_ring() {
     a_snapshot_of_the_middle("scale down by two").await;
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn a_snapshot_of_a_scale_down_whose_volume_is_deleted_does_not_rewind_the_ring() {
     a_snapshot_of_the_middle("scale down, volumes deleted").await;
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn a_snapshot_of_a_replace_does_not_rewind_the_ring() {
     a_snapshot_of_the_middle("replace").await;
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn a_snapshot_of_a_change_of_racks_does_not_rewind_the_ring() {
     a_snapshot_of_the_middle("a rack gives way to another").await;
 }

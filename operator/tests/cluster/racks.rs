@@ -109,6 +109,7 @@ async fn two_nodes_of_one_rack_leave_and_nothing_moves_twice() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn a_rack_that_is_added_gets_its_share_of_the_nodes() {
     let mut bench = formed(4, &["r1"]).await;
     let copies = document(&bench).table.len() * 3;
@@ -135,6 +136,7 @@ async fn a_rack_that_is_added_gets_its_share_of_the_nodes() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn a_rack_that_is_removed_is_left_by_its_nodes() {
     let mut bench = formed(3, &["r1", "r2", "r3"]).await;
     racks(&bench, named(&["r1", "r2"]));
@@ -150,6 +152,7 @@ async fn a_rack_that_is_removed_is_left_by_its_nodes() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn racks_with_other_names_are_other_racks() {
     let mut bench = Bench::formed(|_| {}).await;
     racks(&bench, named(&["a", "b"]));
@@ -162,6 +165,7 @@ async fn racks_with_other_names_are_other_racks() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn racks_of_two_data_centers_change_one_by_one() {
     let rack = |name: &str, center: &str| json!({"name": name, "datacenter": center});
     let mut bench = Bench::formed(|spec| {

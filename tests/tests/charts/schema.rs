@@ -56,7 +56,7 @@ fn values_schema() -> Value {
     let texts = json!({"type": "object", "additionalProperties": {"type": "string"}});
     json!({
         "$schema": "http://json-schema.org/draft-07/schema#",
-        "description": "Generated from the KVCluster CRD by `KVASIR_WRITE=1 cargo test -p kvasir-tests --test charts`.",
+        "description": "Generated from the KVCluster CRD by `KVASIR_WRITE=1 cargo test --test charts`.",
         "type": "object",
         "additionalProperties": false,
         "required": ["spec"],
@@ -89,7 +89,7 @@ fn the_schema_of_the_values_is_made_from_the_definition() {
         std::fs::write(&path, &made).expect("written");
     }
     let there = std::fs::read_to_string(&path).unwrap_or_default();
-    let how = "run `KVASIR_WRITE=1 cargo test -p kvasir-tests --test charts` and commit charts/";
+    let how = "run `KVASIR_WRITE=1 cargo test --test charts` and commit charts/";
     assert!(there == made, "the definition changed: {how}");
 }
 

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 const SEEDS: u64 = 2 * Scenario::KINDS.len() as u64;
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn replicas_converge_by_trees_alone_after_any_fault() {
     let seeds = std::env::var("KVASIR_SEEDS").ok().and_then(|n| n.parse().ok()).unwrap_or(SEEDS);
     let found = hunt::hunt(0..seeds, Scenario::trees);

@@ -190,6 +190,7 @@ async fn tell(seed: u64, folder: &Path) -> (u32, u32, usize) {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn what_was_acknowledged_before_a_backup_is_in_it_and_comes_back_into_more_nodes() {
     let seeds: u64 = std::env::var("KVASIR_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(6);
     let (mut stops, mut keys) = ([0, 0], 0);

@@ -313,6 +313,7 @@ async fn play(seed: u64, dir: &Path) -> BTreeSet<&'static str> {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn foreign_files_never_change_and_every_retained_backup_restores_exactly() {
     let seeds: u64 = std::env::var("KVASIR_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(6);
     let mut seen = BTreeSet::new();

@@ -11,6 +11,7 @@ fn seeds() -> u64 {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn random_stories_break_no_rule() {
     let found = hunt::hunt(0..seeds(), Scenario::random);
     found.assert_good();
@@ -21,6 +22,7 @@ fn random_stories_break_no_rule() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn stories_with_every_kind_of_fault_break_no_rule() {
     let found = hunt::hunt(0..24, Scenario::random);
     found.assert_good();
@@ -36,6 +38,7 @@ fn stories_with_every_kind_of_fault_break_no_rule() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn the_same_seed_is_the_same_run() {
     let (first, second) = (hunt::told(&Scenario::random(7)), hunt::told(&Scenario::random(7)));
     assert_eq!(first.violations, second.violations);

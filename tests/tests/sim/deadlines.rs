@@ -182,6 +182,7 @@ async fn told(seed: u64, wrong: Wrong, sloppy: bool) -> BTreeMap<String, usize> 
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn every_answer_comes_by_the_deadline_and_is_true() {
     run(async {
         for (number, wrong) in Wrong::ALL.into_iter().enumerate() {

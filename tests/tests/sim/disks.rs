@@ -93,6 +93,7 @@ fn sweep(first: u64, step: usize) -> (usize, u64) {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn acknowledged_writes_survive_the_loss_of_every_unsynced_byte() {
     let threads = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let (all, partial) = std::thread::scope(|scope| {
@@ -108,6 +109,7 @@ fn acknowledged_writes_survive_the_loss_of_every_unsynced_byte() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn without_the_sync_the_same_test_finds_loss() {
     let lost = (0..20).map(|seed| run(blackout(seed, true)).0).sum::<usize>();
     assert!(lost > 0, "a log that is never synced lost nothing: the test cannot fail");

@@ -135,6 +135,7 @@ async fn crashes_meanwhile(seed: u64, after: Duration, crash: Crash) {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_crash_at_any_moment_leaves_it_to_the_next_start() {
     let moments = [0, 200, 400, 700, 1_000, 1_400];
     for (seed, after_ms) in (10..).zip(moments) {

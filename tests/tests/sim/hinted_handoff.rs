@@ -396,6 +396,7 @@ async fn story(seed: u64) -> History {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn no_acknowledged_sloppy_write_is_lost() {
     for seed in 1..=8 {
         let report =

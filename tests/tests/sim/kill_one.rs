@@ -101,17 +101,20 @@ fn deaths(seeds: u64, hosts: usize, query: &str) -> Seen {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn nobody_notices_but_the_clients_of_the_dead_with_three_nodes() {
     let all = deaths(3, 3, "timeout=10s&sloppy=false");
     assert_eq!((all.in_flight, all.unknown), (0, 0), "every node owns every key");
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn only_writes_in_its_hands_are_unknown_with_five_nodes() {
     deaths(4, 5, "timeout=10s&sloppy=false");
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn so_it_is_where_others_may_stand_in() {
     deaths(3, 5, "timeout=10s");
 }

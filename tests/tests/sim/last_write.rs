@@ -88,6 +88,7 @@ fn lost_updates(planted: Planted) -> (usize, usize, u64) {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn no_later_write_is_lost_by_clocks_that_are_minutes_apart() {
     let (lost, all, rounds) = lost_updates(Planted::default());
     println!("{lost} of {all} later writes lost, {rounds} covering rounds");
@@ -96,6 +97,7 @@ fn no_later_write_is_lost_by_clocks_that_are_minutes_apart() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn without_the_covering_round_later_writes_are_lost() {
     let (lost, all, rounds) = lost_updates(Planted::bug(Bug::OneRound));
     println!("{lost} of {all} later writes lost without the covering round");
@@ -163,6 +165,7 @@ fn strict(seed: u64, story: Scenario) -> Scenario {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn chaos_breaks_no_rule() {
     let mut broken = Vec::new();
     for seed in 0..6 {
@@ -191,6 +194,7 @@ fn skewed(seed: u64) -> Scenario {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn clocks_far_apart_break_no_rule() {
     for seed in 0..4 {
         let told = hunt::told(&skewed(seed));

@@ -218,6 +218,7 @@ async fn tell(seed: u64) -> Listed {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_list_is_complete_and_without_doubles_while_all_changes() {
     let seeds: u64 = std::env::var("KVASIR_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(12);
     let mut all = Listed::default();

@@ -1,5 +1,5 @@
 //! Whole nodes in one thread and in virtual time, under faults of networks, disks, clocks and processes, judged by
-//! every rule. One program for all of it, since each links the whole node: `cargo test -p kvasir-tests --test sim
+//! every rule. One program for all of it, since each links the whole node: `cargo test --test sim
 //! chaos::` runs one file.
 
 mod all_buckets;

@@ -71,6 +71,7 @@ async fn story(seed: u64) -> (History, u64) {
 const DEMAND: Demand = Demand { operations: 300, ok_percent: 50, settled_keys: 20 };
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn nothing_is_lost_through_a_crash_and_a_partition() {
     for seed in 1..=20 {
         let (history, _) = run(story(seed));
@@ -104,6 +105,7 @@ fn the_same_seed_twice_is_the_same_run() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_cluster_that_says_it_is_ready_takes_every_level_at_once() {
     run(async {
         for seed in 610..622 {

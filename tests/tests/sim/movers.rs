@@ -85,6 +85,7 @@ impl Load {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_joiner_a_hundred_times_slower_costs_no_write() {
     run(async {
         let sim = Sim::some_formed(1, (4, 3), None, &[]).await;
@@ -125,6 +126,7 @@ fn a_joiner_a_hundred_times_slower_costs_no_write() {
 
 /// A delete without a token reads first, so its key may change hands between the read and the write.
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_delete_that_reads_first_goes_where_its_key_went() {
     run(async {
         let sim = Sim::some_formed(6, (4, 3), None, &[]).await;
@@ -286,6 +288,7 @@ async fn taken_back(sim: &Sim, id: &str, at: At) {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_join_can_be_taken_back_at_every_step_before_its_second() {
     run(async {
         let sim = Sim::some_formed(3, (4, 3), None, &[]).await;
@@ -302,6 +305,7 @@ fn a_join_can_be_taken_back_at_every_step_before_its_second() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_doubling_moves_no_byte_of_data() {
     run(async {
         let sim = Sim::some_formed(4, (4, 4), None, &[]).await;
@@ -385,6 +389,7 @@ async fn lost_in_the_middle(sim: &mut Sim, posted: serde_json::Value, lost: usiz
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_second_replace_beside_a_lost_successor_comes_to_its_end() {
     run(async {
         let sets = &["moves.rate=64KiB"][..];
@@ -402,6 +407,7 @@ fn a_second_replace_beside_a_lost_successor_comes_to_its_end() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_join_whose_giver_is_lost_goes_on_beside_its_replace() {
     run(async {
         let sets = &["moves.rate=64KiB"][..];

@@ -132,6 +132,7 @@ async fn there_and_back(seed: u64, weather: Conditions) -> (History, Range<u64>)
 /// Clients go on asking a node that left for as long as it runs: their connections stay, and whoever spreads them
 /// over nodes takes a while to hear of it. Each request ends as well as at any other node.
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn clients_of_a_node_that_left_are_served_until_it_stops() {
     run(async {
         let sim = Sim::some_formed(5, (4, 3), None, &[]).await;
@@ -167,6 +168,7 @@ fn clients_of_a_node_that_left_are_served_until_it_stops() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn three_become_five_and_three_again_under_load() {
     let weather = Conditions { delay_ms: 8, ..Conditions::default() };
     let (history, moving) = run(there_and_back(1, weather));
@@ -178,6 +180,7 @@ fn three_become_five_and_three_again_under_load() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn frames_that_are_lost_doubled_and_late_lose_nothing() {
     let weather = Conditions {
         loss_permille: 5,
@@ -191,6 +194,7 @@ fn frames_that_are_lost_doubled_and_late_lose_nothing() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_joiner_that_crashes_in_the_middle_comes_back_and_goes_on() {
     let history = run(async {
         let mut sim = three_of_five(11).await;
@@ -215,6 +219,7 @@ fn a_joiner_that_crashes_in_the_middle_comes_back_and_goes_on() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_join_is_taken_back_and_asked_for_again() {
     let history = run(async {
         let sim = three_of_five(12).await;
@@ -244,6 +249,7 @@ fn a_join_is_taken_back_and_asked_for_again() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_node_is_drained_serves_on_and_takes_its_share_again() {
     let history = run(async {
         let sim = Sim::some_formed(15, (4, 4), None, &[]).await;
@@ -273,6 +279,7 @@ fn a_node_is_drained_serves_on_and_takes_its_share_again() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_node_that_died_is_replaced_and_its_old_disk_is_refused() {
     let history = run(async {
         let mut sim = three_of_five(13).await;
@@ -321,6 +328,7 @@ fn a_node_that_died_is_replaced_and_its_old_disk_is_refused() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn the_ring_is_cut_more_finely_under_load() {
     let history = run(async {
         let sim = three_of_five(14).await;
@@ -342,6 +350,7 @@ fn the_ring_is_cut_more_finely_under_load() {
 
 /// Random stories in which nodes come and go; `tests/run soak --moves --seeds N` tells more.
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn nodes_come_and_go_while_everything_else_goes_wrong() {
     let seeds = std::env::var("KVASIR_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(2);
     let found = hunt::hunt(0..seeds, Scenario::moving);

@@ -39,32 +39,38 @@ fn scenario(seed: u64, script: Vec<Timed>) {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn one_node_is_isolated_for_a_second_ten_and_a_minute() {
     let alone = Fault::Split(side(&[2]));
     scenario(101, vec![at(2, 1, alone.clone()), at(10, 10, alone.clone()), at(30, 60, alone)]);
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn both_sides_of_a_split_write_the_same_keys() {
     scenario(102, vec![at(3, 40, Fault::Split(side(&[0, 1])))]);
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn one_hears_and_is_not_heard() {
     scenario(103, vec![at(2, 30, Fault::Oneway(0, 1)), at(40, 30, Fault::Oneway(3, 0))]);
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn one_node_bridges_two_sides() {
     scenario(104, vec![at(2, 40, Fault::Bridge(side(&[0, 1]), 4))]);
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn links_go_one_by_one_and_come_back_in_another_order() {
     scenario(105, vec![at(2, 40, Fault::Swizzle(1)), at(50, 40, Fault::Swizzle(3))]);
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn all_nodes_lose_their_power_within_a_second_and_one_after_the_other() {
     let off = |host, from, lasts| at(from, lasts, Fault::Crash(host, Unsynced::Dropped));
     let mut script: Vec<Timed> = (0..5).map(|host| off(host, 10, 3 + host as u64)).collect();
@@ -73,12 +79,14 @@ fn all_nodes_lose_their_power_within_a_second_and_one_after_the_other() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_node_comes_and_goes_faster_than_it_is_given_what_it_missed() {
     let crash = |turn: u64| at(5 + 4 * turn, 2, Fault::Crash(1, Unsynced::Dropped));
     scenario(116, (0..15).map(crash).collect());
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_node_stands_still_for_ten_thirty_and_sixty_seconds() {
     let pauses =
         [at(2, 10, Fault::Pause(0)), at(20, 30, Fault::Pause(1)), at(60, 60, Fault::Pause(2))];
@@ -86,6 +94,7 @@ fn a_node_stands_still_for_ten_thirty_and_sixty_seconds() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn half_of_all_frames_come_twice_and_some_a_minute_late() {
     let weather = Fault::Weather { loss: 20, twice: 500, delay: 100, late: 20 };
     scenario(108, vec![at(2, 90, weather)]);
@@ -97,6 +106,7 @@ fn a_third_of_all_frames_is_lost() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn clocks_are_wrong_by_minutes_and_jump_back_an_hour() {
     let wrong =
         |host, from, lasts, seconds: i64| at(from, lasts, Fault::Clock(host, seconds * 1_000));
@@ -104,6 +114,7 @@ fn clocks_are_wrong_by_minutes_and_jump_back_an_hour() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn slow_disks_slow_nodes_and_full_disks() {
     let script = [
         at(2, 30, Fault::Disk(0, 300)),
@@ -121,16 +132,19 @@ fn two_disks_are_swapped() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_wiped_disk_loses_nothing_that_was_acknowledged() {
     scenario(113, vec![at(20, 5, Fault::Wipe(1)), at(40, 10, Fault::Split(side(&[2])))]);
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_volume_that_lost_its_data_but_not_its_name_is_rebuilt() {
     scenario(115, vec![at(20, 5, Fault::Empty(1)), at(40, 20, Fault::Split(side(&[2])))]);
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_disk_put_back_in_time_is_rebuilt() {
     scenario(114, vec![at(10, 20, Fault::Rewind(4)), at(50, 5, Fault::Crash(4, Unsynced::Kept))]);
 }

@@ -83,6 +83,7 @@ async fn cluster(seed: u64, sets: &[&str]) -> Rc<Sim> {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn three_times_what_a_cluster_can_do_leaves_it_doing_what_it_can() {
     run(async {
         let sim = cluster(91, &["http.requests_max=128"]).await;
@@ -123,6 +124,7 @@ fn three_times_what_a_cluster_can_do_leaves_it_doing_what_it_can() {
 const ALONE_PER_S: f64 = 160.0;
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn with_few_requests_in_work_it_does_no_less_than_requests_alone_would() {
     run(async {
         let sim = cluster(91, &["http.requests_max=16"]).await;
@@ -135,6 +137,7 @@ fn with_few_requests_in_work_it_does_no_less_than_requests_alone_would() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn large_values_stay_within_the_bounds_of_bytes() {
     run(async {
         let sets = [
@@ -165,6 +168,7 @@ fn large_values_stay_within_the_bounds_of_bytes() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn without_admission_such_a_load_ends_all_service() {
     run(async {
         let sets = ["http.requests_max=100000", "workers.late_max=10h"];
@@ -181,6 +185,7 @@ fn without_admission_such_a_load_ends_all_service() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn one_replica_a_hundred_times_slower_holds_up_nobody() {
     run(async {
         let sim = Sim::formed(94, 3, 3, &[]).await;
@@ -212,6 +217,7 @@ fn one_replica_a_hundred_times_slower_holds_up_nobody() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn nor_does_it_where_it_would_coordinate_for_others() {
     run(async {
         let sim = Sim::formed(95, 5, 3, &[]).await;

@@ -46,6 +46,7 @@ fn bug(name: &str, rules: &[&str], bug: Bug) {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn without_a_bug_the_same_stories_break_no_rule() {
     let mut broken = Vec::new();
     let apart = |seed| Scenario { sets: CAPPED, ..Scenario::apart(seed) };
@@ -59,6 +60,7 @@ fn without_a_bug_the_same_stories_break_no_rule() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn one_replica_counted_twice_is_found() {
     bug("counted twice", &["lost", "stale"], Bug::CountTwice);
 }
@@ -69,16 +71,19 @@ fn the_coordinators_context_in_the_token_is_found() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_sibling_dropped_in_a_merge_is_found() {
     bug("sibling dropped", &["lost", "stale"], Bug::DropSibling);
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_merge_by_wall_clock_is_found() {
     bug("merge by wall clock", &["lost", "stale"], Bug::WallClockMerge);
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn an_acknowledgement_before_the_sync_is_found() {
     found_from(26, "ack before fsync", &["lost", "stale"], |seed| Scenario {
         skip_sync: Some(".log"),
@@ -87,6 +92,7 @@ fn an_acknowledgement_before_the_sync_is_found() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_directory_that_is_never_synced_is_found() {
     found_from(26, "no directory fsync", &["lost", "stale", "not serving"], |seed| Scenario {
         skip_sync: Some("store/log"),
@@ -95,6 +101,7 @@ fn a_directory_that_is_never_synced_is_found() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_dot_reused_after_its_write_was_wiped_is_found() {
     found_from(16, "dot reused", &["lost", "dot twice"], |seed| Scenario {
         strict: false,
@@ -106,6 +113,7 @@ fn a_dot_reused_after_its_write_was_wiped_is_found() {
 
 /// A write that was handed on is carried out twice: its token covers one of the two, and the other comes back.
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_request_that_is_worked_on_twice_is_found() {
     found_by("worked on twice", &["returned", "false conflict", "doubled"], |seed| Scenario {
         planted: Planted::bug(Bug::TakeRepeats),
@@ -114,6 +122,7 @@ fn a_request_that_is_worked_on_twice_is_found() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_stand_in_copy_deleted_before_its_acknowledgement_is_found() {
     found_by("stand-in copy deleted before its ack", &["lost"], |seed| Scenario {
         planted: Planted::bug(Bug::EraseBeforeAck),
@@ -122,6 +131,7 @@ fn a_stand_in_copy_deleted_before_its_acknowledgement_is_found() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_stand_in_copy_dropped_at_its_cap_is_found() {
     found_by("stand-in copy dropped at its cap", &["lost"], |seed| Scenario {
         planted: Planted::bug(Bug::DropAtCap),
@@ -133,6 +143,7 @@ fn a_stand_in_copy_dropped_at_its_cap_is_found() {
 /// A failure among faults that have nothing to do with it: the script shrinks to those that have, and the
 /// one line that is printed holds all that it takes to see the very same run again.
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn what_fails_is_made_small_and_one_line_repeats_it() {
     let story = |seed| {
         let apart = Scenario::apart(seed);

@@ -56,6 +56,7 @@ async fn count(client: &RedisClient, host: usize, caller: usize, to: &mut [Count
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_rate_limit_holds_through_a_partition_and_wrong_clocks() {
     run(async {
         let mut sim = Sim::new(6380, HOSTS, &[]);

@@ -220,6 +220,7 @@ async fn owned(sim: &Sim, node: NodeId) -> u64 {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn data_emptied_under_a_kept_id_is_rebuilt() {
     run(async {
         let mut stage = Stage::set(1, &[]).await;
@@ -235,6 +236,7 @@ fn data_emptied_under_a_kept_id_is_rebuilt() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_volume_that_was_put_back_is_rebuilt() {
     run(async {
         let mut stage = Stage::set(2, &[]).await;
@@ -251,6 +253,7 @@ fn a_volume_that_was_put_back_is_rebuilt() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_member_two_generations_behind_is_rebuilt() {
     run(async {
         let mut stage = Stage::set(3, &[]).await;
@@ -287,6 +290,7 @@ async fn done(sim: &Sim, body: Value) {
 
 /// While it is no member its generation stands still: it comes back far behind, with all that it had.
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_member_that_left_comes_back_many_generations_later() {
     run(async {
         let stage = Stage::set(7, &[]).await;
@@ -315,6 +319,7 @@ fn damage(disk: &MemoryDisk) -> usize {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn copies_of_which_a_table_held_a_part_are_rebuilt_and_no_others() {
     run(async {
         let mut stage = Stage::set(4, &[]).await;
@@ -336,6 +341,7 @@ fn copies_of_which_a_table_held_a_part_are_rebuilt_and_no_others() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_rebuild_is_posted_through_any_node_and_one_of_what_is_whole_is_refused() {
     run(async {
         let mut stage = Stage::set(5, &["repair.rebuild=false"]).await;

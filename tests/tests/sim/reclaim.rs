@@ -86,6 +86,7 @@ async fn until_empty(sim: &Sim, hosts: usize) {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn nothing_is_erased_while_an_owner_is_down_and_then_everything_is() {
     run(async {
         let mut sim = Sim::formed(61, 3, 3, FAST).await;
@@ -164,6 +165,7 @@ async fn disk_bytes(sim: &Sim, host: usize) -> u64 {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn restarts_and_stand_ins_end_in_nothing_too() {
     run(async {
         let mut sim = Sim::formed(62, 4, 3, FAST).await;
@@ -186,6 +188,7 @@ fn seeds() -> u64 {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn random_stories_with_reclaim_break_no_rule() {
     let found = hunt::hunt(0..seeds(), Scenario::reclaiming);
     found.assert_good();
@@ -283,6 +286,7 @@ async fn writes_arrive_late(seed: u64, planted: Planted) -> usize {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_carrier_that_is_taken_late_is_found() {
     let back = |planted: Planted| -> usize { run(writes_arrive_late(64, planted)) };
     assert_eq!(back(Planted::default()), 0);
@@ -330,6 +334,7 @@ async fn written_again(seed: u64, planted: Planted) -> usize {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn an_erase_of_what_is_not_equal_is_found() {
     let lost = |seed, planted: Planted| -> usize { run(written_again(seed, planted)) };
     let bug = Planted::bug(Bug::EraseUnequal);

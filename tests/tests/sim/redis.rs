@@ -22,6 +22,7 @@ fn seeds() -> u64 {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn random_stories_break_no_rule() {
     let found = hunt::hunt(0..seeds(), Scenario::redis);
     found.assert_good();
@@ -32,6 +33,7 @@ fn random_stories_break_no_rule() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn one_replica_counted_twice_is_found() {
     let planted = Planted::bug(Bug::CountTwice);
     let found = (0..40).find_map(|seed| {
@@ -94,6 +96,7 @@ fn taken_out_twice(planted: Planted) -> Vec<bool> {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn the_covering_round_may_bring_a_value_back_until_its_set_is_answered() {
     let twice = taken_out_twice(Planted::default());
     println!("{} of 3,000 values were taken out twice", twice.len());

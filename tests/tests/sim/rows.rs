@@ -87,6 +87,7 @@ fn without_reclaim_every_start_leaves_a_row() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn contexts_stay_short_whether_a_key_rests_or_is_written_all_the_time() {
     run(async {
         let sim = written_in_many_starts(FAST).await;

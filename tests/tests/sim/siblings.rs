@@ -18,6 +18,7 @@ fn put(path: &str, body: Vec<u8>) -> Ask {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn blind_writes_of_large_values_end_before_the_set_cannot_travel() {
     run(async {
         let sim = Sim::formed(21, 3, 3, &[]).await;

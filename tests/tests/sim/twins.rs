@@ -66,6 +66,7 @@ async fn readiness(sim: &Sim, host: usize) -> (u16, String) {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn of_two_processes_on_copies_of_one_volume_none_does_harm() {
     run(async {
         let mut sim = five_of_six(71).await;

@@ -8,7 +8,7 @@ use crate::paths::{module_of, named};
 
 /// Folders whose files stand in such an order.
 const ORDERED: &[(&str, &str, &str)] = &[
-    ("node/src/", "kvasir", "answers"),
+    ("node/src/", "kvasir", "background"),
     ("node/src/", "kvasir", "cluster"),
     ("node/src/", "kvasir", "coordinator"),
     ("node/src/", "kvasir", "edge"),
@@ -18,7 +18,7 @@ const ORDERED: &[(&str, &str, &str)] = &[
     ("node/src/", "kvasir", "peer"),
     ("node/src/", "kvasir", "replica"),
     ("node/src/", "kvasir", "serve"),
-    ("node/src/", "kvasir", "upkeep"),
+    ("node/src/", "kvasir", "peer_service"),
     ("node/core/src/", "kvasir_core", "gossip"),
     ("node/core/src/", "kvasir_core", "ring"),
 ];

@@ -67,7 +67,7 @@ fn versions(text: &str) -> Vec<&str> {
     let words: Vec<&str> = words.map(|w| w.trim_matches('.')).filter(|w| !w.is_empty()).collect();
     let is_commit = |word: &str| {
         word.len() == 7
-            && word.chars().all(|c| c.is_ascii_hexdigit())
+            && word.chars().all(|c| matches!(c, '0'..='9' | 'a'..='f'))
             && word.contains(char::is_numeric)
             && word.contains(char::is_alphabetic)
     };
@@ -75,8 +75,10 @@ fn versions(text: &str) -> Vec<&str> {
         let introduced =
             ["version", "kvasir", "since", "before"].contains(&&*before.to_lowercase());
         match word.split('.').collect::<Vec<_>>()[..] {
-            ["0", minor, _] => minor.parse().is_ok_and(|minor: u32| minor < current),
-            ["0", minor] => introduced && minor.parse().is_ok_and(|minor: u32| minor < current),
+            ["0", minor, _] => minor.parse().is_ok_and(|minor: u32| (1..current).contains(&minor)),
+            ["0", minor] => {
+                introduced && minor.parse().is_ok_and(|minor: u32| (1..current).contains(&minor))
+            }
             _ => false,
         }
     };

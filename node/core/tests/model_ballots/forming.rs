@@ -153,6 +153,7 @@ fn every_pair(total: u8, deaths: bool, majority_is_enough: bool) -> (usize, Vec<
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn two_first_documents_never_share_a_node() {
     let mut slices = vec![(3, true), (4, false)];
     if super::scale() > 1 {

@@ -53,6 +53,7 @@ fn two_proposers_agree() {
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn a_crash_of_anybody_changes_nothing() {
     let crash = Bounds { crashes: 1, told: false, ..Bounds::CALM };
     holds("a crash", crash, 600_000);
@@ -63,6 +64,7 @@ fn a_crash_of_anybody_changes_nothing() {
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn a_restored_member_that_learns_it_by_the_marks_forks_nothing() {
     holds("a restore", RESTORE, 600_000);
     if scale() > 1 {
@@ -75,6 +77,7 @@ fn a_restored_member_that_learns_it_by_the_marks_forks_nothing() {
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn members_may_change_between_epochs() {
     let swaps = Bounds { swaps: true, last_epoch: 3, ..Bounds::CALM };
     holds("members change", swaps, 600_000);
@@ -88,6 +91,7 @@ fn members_may_change_between_epochs() {
 /// Far beyond what can be searched whole: five members, many rounds, crashes, two rollbacks to a
 /// backup of any time, members that change.
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn long_random_runs_fork_nothing() {
     let bounds = Bounds {
         members: 5,

@@ -56,6 +56,7 @@ fn counting_on_any_own_looking_row_is_refuted() {
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn counting_on_an_own_looking_row_is_refuted_by_an_erase_and_an_old_token() {
     let bounds = Bounds { nodes: 2, writes: 4, tokens: 2, erases: 1, ..CALM };
     let rules = Rules { count_on: CountOn::AnyOwnRow, ..Rules::PRODUCT };
@@ -100,6 +101,7 @@ fn writing_in_place_without_joining_the_clients_context_is_refuted() {
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn the_rule_holds_through_crashes_and_restored_volumes() {
     holds("crash and restore", Bounds { writes: 2, crashes: 1, restores: 1, ..CALM });
     let two_nodes = Bounds { nodes: 2, writes: 3, ..CALM };
@@ -112,6 +114,7 @@ fn the_rule_holds_through_a_crash_and_a_regained_partition() {
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn the_rule_holds_through_a_stand_in_and_a_crash() {
     holds("stand-in and crashes", Bounds { writes: 2, crashes: 2, stand_in: true, ..CALM });
     holds("stand-in, three writes", Bounds { writes: 3, stand_in: true, ..CALM });
@@ -138,6 +141,7 @@ fn folding_a_row_that_is_still_counted_on_is_refuted() {
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn the_rule_holds_while_rows_of_earlier_starts_are_folded() {
     let bounds = Bounds { nodes: 2, writes: 3, crashes: 1, folds: 1, ..CALM };
     holds("fold and crash", bounds);
@@ -158,6 +162,7 @@ fn replacing_more_than_equal_values_is_refuted() {
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn the_rule_holds_while_writes_are_repeated() {
     let bounds = Bounds { nodes: 2, writes: 3, repeats: true, ..CALM };
     holds("repeats and old tokens", Bounds { tokens: 2, ..bounds });
@@ -166,6 +171,7 @@ fn the_rule_holds_while_writes_are_repeated() {
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn the_rule_holds_on_random_walks_through_mixed_faults() {
     let two_tokens = Bounds { writes: 6, tokens: 2, ..CALM };
     let mixtures = [

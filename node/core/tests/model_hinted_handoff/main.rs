@@ -60,6 +60,7 @@ fn one_write_is_never_on_fewer_disks_than_were_counted() {
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn two_writes_that_meet_in_one_copy_lose_nothing() {
     complete("two writes, two owners down", MEET);
     complete("the same, room for one", Bounds { cap: 1, ..MEET });

@@ -130,6 +130,7 @@ fn a_retry() -> Scenario {
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn a_move_keeps_every_acknowledged_write() {
     for n in 1..=4 {
         complete(&format!("move, N={n}"), &a_move(n), CALM);
@@ -138,6 +139,7 @@ fn a_move_keeps_every_acknowledged_write() {
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn a_replace_keeps_every_acknowledged_write() {
     for n in 1..=4 {
         complete(&format!("replace, N={n}"), &a_replace(n), CALM);
@@ -166,6 +168,7 @@ fn a_rebuild_keeps_every_acknowledged_write() {
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn two_data_centers_keep_the_promise_of_each_level() {
     for (slot, n, name) in [(2, 5, "the larger"), (4, 5, "the smaller")] {
         let mut story = Scenario::of(&[3, 2]);
@@ -198,6 +201,7 @@ fn a_cancelled_move_may_be_tried_again() {
 /// The last of the two brings back the member that the first one retired, as after it had left and
 /// joined again: what it still has of its first tenure is not used.
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn moves_may_follow_each_other() {
     let (mut story, c, d) = stable(3);
     let first = story.whole_move(0, c, d);
@@ -219,6 +223,7 @@ fn moves_may_follow_each_other() {
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn c_or_d_may_die_at_each_step() {
     for to in [3, 4] {
         let who = if to == 3 { "D anew" } else { "E" };
@@ -257,6 +262,7 @@ fn c_or_d_may_die_at_each_step() {
 
 /// Whoever takes the place of a lost node is lost as well, and another one takes its place.
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn a_successor_may_be_lost_too() {
     let (mut story, c, d) = stable(3);
     let fencing = story.replace(0, c, d);
@@ -304,6 +310,7 @@ fn a_restart_may_lose_what_was_not_synced() {
 /// One node's volume is rolled back at any time, or loses a table; in a move any of them, in a
 /// replace the new one (a survivor would be the second copy of three that is lost).
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn a_volume_may_be_rolled_back_or_lose_a_table() {
     for (name, who) in [("another owner", 0b0011), ("C", 0b0100), ("D", 0b1000)] {
         let back = Bounds { rolled_back: who, ..CALM };
@@ -336,6 +343,7 @@ fn a_stand_in_copy_comes_home_through_moves() {
 /// Two rules are stricter than one write and one read need them to be: a reader that begins anew when
 /// it learns a newer version, and a node that adopts what a request knows before it serves it.
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn replies_may_be_kept_and_newer_requests_served_at_once() {
     for weakness in [Weakness::KeepsReplies, Weakness::ServesNewer] {
         let loose = Bounds { weakness, ..CALM };
@@ -349,6 +357,7 @@ fn replies_may_be_kept_and_newer_requests_served_at_once() {
 
 /// Far beyond what can be searched whole.
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn long_random_runs_lose_nothing() {
     let (mut story, c, d) = stable(5);
     let copying = story.begin(0, c, d);

@@ -129,6 +129,7 @@ fn a_replace_with_one_fence_less_than_the_barrier() {
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn a_replace_with_one_merge_less_than_the_barrier() {
     for (n, steps) in [(3, 16), (5, 21)] {
         let name = format!("one merge less, N={n}");

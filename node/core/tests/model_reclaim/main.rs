@@ -102,6 +102,7 @@ fn stamping_when_sending_is_refuted() {
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn reports_that_come_too_early_are_refuted() {
     let rules = Rules { counts_handoffs: false, ..margins(1, 0, 3) };
     refuted("report at any time", rules, STAND_IN);
@@ -141,6 +142,7 @@ fn erasing_what_is_not_equal_loses_a_newer_value() {
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn a_removed_member_that_is_still_heard_is_refuted() {
     let leaves = Bounds { leaves: true, generations: 6, confirm_until: 1, ..STAND_IN };
     let rules = Rules { refuses_unlisted: false, rises_by_document: false, ..PRODUCT };
@@ -148,6 +150,7 @@ fn a_removed_member_that_is_still_heard_is_refuted() {
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn a_member_that_was_put_back_and_goes_on_is_refuted() {
     refuted("climbs", Rules { sets_aside: false, ..PRODUCT }, RESTORE);
     let rules = Rules { start_voids: false, waits_after_start: false, ..PRODUCT };
@@ -159,6 +162,7 @@ fn a_member_that_was_put_back_and_goes_on_is_refuted() {
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn repairing_from_old_replies_is_refuted() {
     let rules = Rules { refuses_old_replies: false, ..PRODUCT };
     refuted("old replies", rules, Bounds { relay: true, ..RESTORE });
@@ -171,6 +175,7 @@ fn a_member_that_takes_data_before_it_has_a_generation_is_refuted() {
 
 /// A row goes by the same evidence as a tombstone, and the same shortcuts break it.
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn folding_a_row_by_less_is_refuted() {
     refuted("fold after two", margins(1, 2, 2), Bounds { folds: true, ..LATE });
     let rules = Rules { needs_the_row: false, ..PRODUCT };
@@ -187,6 +192,7 @@ fn folding_a_row_by_less_is_refuted() {
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn a_row_goes_while_the_key_is_written() {
     holds("fold", FOLD);
     holds("fold, late", Bounds { folds: true, ..LATE });
@@ -212,6 +218,7 @@ fn the_rule_holds_with_late_carriers() {
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn the_rule_holds_with_a_stand_in() {
     holds("stand-in", STAND_IN);
     holds("stand-in, late", Bounds { start: Start::DeletedAndLate, ..STAND_IN });
@@ -229,6 +236,7 @@ fn the_rule_holds_through_a_restore() {
 }
 
 #[test]
+#[ignore = "long search: tests/run slow"]
 fn the_rule_holds_when_members_leave_and_join() {
     holds("leave", Bounds { leaves: true, generations: 5, confirm_until: 1, ..STAND_IN });
     holds("join", JOIN);

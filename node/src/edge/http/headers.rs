@@ -341,7 +341,7 @@ mod tests {
             (headers(&[date]), "If-Match"),
             (headers(&[("content-range", "bytes 5-9/10")]), "whole value"),
             (headers(&[("content-encoding", "gzip")]), "application/gzip"),
-            (headers(&[("content-encoding", "identity, br")]), "itself"),
+            (headers(&[("content-encoding", "identity, br")]), "unencoded"),
         ] {
             let problem = means_what_is_done(&bad).unwrap_err();
             assert_eq!(problem.code(), Code::BadHeader, "{bad:?}");

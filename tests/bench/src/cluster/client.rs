@@ -462,6 +462,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "measures time, so it must run alone: tests/run slow"]
     fn a_pause_of_the_server_shows_as_long_as_it_was() {
         let (stop, pause) = (Arc::new(AtomicBool::new(false)), Duration::from_millis(500));
         let address = server(Duration::from_millis(300), pause, &stop);
@@ -478,6 +479,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "measures time, so it must run alone: tests/run slow"]
     fn every_key_is_filled_once_and_gets_without_a_value_fail() {
         let stop = Arc::new(AtomicBool::new(false));
         let address = server(Duration::ZERO, Duration::ZERO, &stop);
@@ -493,6 +495,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "measures time, so it must run alone: tests/run slow"]
     fn a_connection_goes_on_at_another_server() {
         let stop = Arc::new(AtomicBool::new(false));
         let well = server(Duration::ZERO, Duration::ZERO, &stop);

@@ -116,6 +116,7 @@ fn a_forwarder_that_is_slow_or_dies_fails_no_write() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn frames_that_are_lost_doubled_and_late_lose_nothing() {
     for seed in 10..=12 {
         run(async move {

@@ -17,6 +17,7 @@ use super::{
 };
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn with_a_data_center_dead_the_other_goes_on_and_both_are_equal_afterwards() {
     run(async {
         let mut sim = three_and_three(3, &["repair.interval=5s"]).await;
@@ -69,6 +70,7 @@ fn with_a_data_center_dead_the_other_goes_on_and_both_are_equal_afterwards() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn with_the_link_between_cut_both_go_on_and_are_equal_afterwards() {
     run(async {
         // Only anti-entropy repairs: neither hints nor reads.
@@ -159,6 +161,7 @@ fn stand_ins_stay_in_their_data_center_and_hand_back_to_both() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn random_stories_of_two_data_centers_break_no_rule() {
     let found = hunt::hunt(0..4, Scenario::centers);
     found.assert_good();

@@ -65,6 +65,7 @@ async fn operate(sim: &Sim, body: Value, seen: &mut BTreeMap<u64, bool>) {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_node_joins_and_leaves_one_data_center_and_copies_stay_apart_in_every_epoch() {
     run(async {
         let mut sim = two_centers(7, 7, &[]);
