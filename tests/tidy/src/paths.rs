@@ -7,7 +7,7 @@ use syn::visit::Visit;
 
 use crate::Source;
 
-/// The module that a file holds: `ring/judge/table.rs` is `[ring, judge, table]`; empty for the top of a library.
+/// The module that a file holds: `ring/transitions/table.rs` is `[ring, transitions, table]`; empty for the top of a library.
 pub fn module_of(root: &str, path: &str) -> Vec<String> {
     let inner = path.strip_prefix(root).unwrap_or(path);
     let names = Path::new(inner).with_extension("");

@@ -1,7 +1,7 @@
 //! One node of a local cluster: a real `kvasir serve` in a process of its own.
 //!
 //! Children never outlive `kvasir dev`: each holds the read end of a pipe on standard input and
-//! stops when it closes (`serve/leash.rs` of the node). Each is a process group of its own, so that Ctrl-C reaches
+//! stops when it closes (`serve/parent_watch.rs` of the node). Each is a process group of its own, so that Ctrl-C reaches
 //! `kvasir dev` alone, which then stops them in order.
 
 use std::fs::OpenOptions;
