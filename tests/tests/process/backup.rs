@@ -248,7 +248,7 @@ fn a_backup_of_three_nodes_comes_back_into_five() {
         assert_eq!(after.1, before.1, "settings of buckets");
         let mixed = kvasir(&second, &restore).output().expect("kvasir runs");
         assert!(
-            String::from_utf8_lossy(&mixed.stderr).contains("already contains data"),
+            String::from_utf8_lossy(&mixed.stderr).contains("the cluster already contains data"),
             "{mixed:?}"
         );
     });

@@ -189,7 +189,7 @@ fn a_node_killed_for_good_is_replaced_and_its_disk_is_refused_later() {
                 let ready =
                     cluster.admin(1, Method::GET, "/readyz", None).await.expect("an answer");
                 assert_eq!(ready.status, 503, "a retired node serves: {}", ready.text());
-                if ready.text().contains("no member") {
+                if ready.text().contains("is not a member") {
                     return;
                 }
                 assert!(ready.text().contains("discovering the other members"), "{}", ready.text());

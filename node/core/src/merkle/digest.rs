@@ -62,7 +62,7 @@ impl TreeKey {
         self.fingerprint
     }
 
-    /// The digest of a key, named by its place (see [`super::position`]), with its canonical set.
+    /// The digest of a key, named by its place (see [`super::place`]), with its canonical set.
     pub fn digest(&self, place: &[u8], set: &[u8]) -> KeyDigest {
         let length = (place.len() as u32).to_le_bytes();
         let (key_at, set_at) = (length.len(), length.len() + place.len());
