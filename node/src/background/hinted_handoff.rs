@@ -41,7 +41,7 @@ const AT_ONCE: usize = 16;
 const REMEMBERED: usize = 65_536;
 
 /// The loop and what it works with.
-pub struct HandingBack {
+pub struct HintedHandoff {
     /// The local side, for hints and for copies that this node came to own.
     pub replica: Arc<Replica>,
     /// What is kept for others.
@@ -71,7 +71,7 @@ struct Pass<'a> {
     copies: &'a RefCell<BTreeMap<TableKey, Handoff>>,
 }
 
-impl HandingBack {
+impl HintedHandoff {
     /// Runs until the node stops.
     pub async fn run(self) {
         while let Err(error) = self.standins.count().await {

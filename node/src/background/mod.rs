@@ -12,7 +12,7 @@ pub mod streaming;
 
 pub use anti_entropy::AntiEntropy;
 pub use anti_entropy_state::{RepairMetrics, Repairs};
-pub use hinted_handoff::HandingBack;
+pub use hinted_handoff::HintedHandoff;
 pub use merkle_scrub::TreeScrub;
 pub use reclaim::{ReclaimMetrics, Reclaiming};
 pub use streaming::Copying;

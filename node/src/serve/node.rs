@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use super::{access_file, packing};
 use crate::background::{
-    AntiEntropy, Copying, HandingBack, Reclaiming, Repairs, TreeScrub, streaming,
+    AntiEntropy, Copying, HintedHandoff, Reclaiming, Repairs, TreeScrub, streaming,
 };
 use crate::backpressure::Pressure;
 use crate::cluster::Inbox;
@@ -437,7 +437,7 @@ impl Worker {
             started: Instant::now(),
             served: shared.served.clone(),
         });
-        let repairing = mend(&shared, &world, &coordinate);
+        let repairing = start_background_tasks(&shared, &world, &coordinate);
         let (config, stats) = (shared.config.clone(), shared.peer_stats.clone());
         let late_max = config.workers.late_max.0;
         let pressure = Pressure::new(bounds::shares(&config), late_max, shared.pressure.clone());
@@ -527,7 +527,7 @@ fn taking_over(shared: &Arc<Shared>, world: &World, coordinate: &Coordinate) -> 
 
 /// Starts what repairs replicas, on the first worker that asks: hinted handoff, the copies of partitions that move
 /// here, anti-entropy, the scrub of its tree.
-fn mend(
+fn start_background_tasks(
     shared: &Arc<Shared>,
     world: &World,
     coordinate: &Coordinate,
@@ -536,14 +536,14 @@ fn mend(
         return Vec::new();
     }
     let mut tasks = vec![tokio::task::spawn_local(taking_over(shared, world, coordinate).run())];
-    let handing_back = HandingBack {
+    let handoff_task = HintedHandoff {
         replica: coordinate.replica.clone(),
         standins: coordinate.standins.clone(),
         views: coordinate.views.clone(),
         peers: coordinate.peers.clone(),
         hints_max_age: shared.config.handoff.hints_max_age.0,
     };
-    tasks.push(tokio::task::spawn_local(handing_back.run()));
+    tasks.push(tokio::task::spawn_local(handoff_task.run()));
     if coordinate.replica.trees().is_on() {
         let (http, peers) = (shared.http_stats.clone(), shared.served.clone());
         let served: Rc<dyn Fn() -> u64> =

@@ -85,7 +85,7 @@ async fn two_nodes_come_and_take_their_share_in_one_go_and_give_it_back_in_one_g
     assert!(finished(both).moved as usize <= (copies * 2).div_ceil(5), "{both:?}");
     assert_eq!(bench.names("persistentvolumeclaims").len(), 5, "volumes are kept");
     let rebalanced = summaries(&bench, OperationKind::Rebalance);
-    assert_eq!(rebalanced, [], "joins and leaves leave nothing to be mended");
+    assert_eq!(rebalanced, [], "joins and leaves leave nothing to be repaired");
     // The volumes that were kept come back as what they were.
     nodes(&bench, 5);
     rest(&bench).await;

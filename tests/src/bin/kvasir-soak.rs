@@ -90,9 +90,9 @@ fn idle(arguments: &Arguments, found: &hunt::Hunt) -> Vec<String> {
         Some("trees" | "moves") => vec![],
         _ => found.work.missing().iter().map(ToString::to_string).collect(),
     };
-    let repaired = found.work.done("keys mended by trees");
+    let repaired = found.work.done("keys repaired by trees");
     if arguments.trees && repaired == 0 {
-        idle.push("no key was mended by trees".to_string());
+        idle.push("no key was repaired by trees".to_string());
     }
     if arguments.moves && found.moved == 0 {
         idle.push("no copy was moved".to_string());

@@ -5,7 +5,7 @@
 //! judges: no lost acknowledged write, no phantom, no false conflict, not vacuous ([`rules`], for any level);
 //! nothing that was superseded shows in the end ([`gone`], for any level);
 //! what a quorum read owes to what was acknowledged or shown before it, with strict quorums ([`regular`], and
-//! [`last_write`] where the last write wins); no failure in the calm ([`availability`]); honest acknowledgements,
+//! [`last_write`] where the last write wins); no failure without a fault ([`availability`]); honest acknowledgements,
 //! unique dots and equal replicas, from what answers name and replicas hold alone ([`replicas`]); caps
 //! ([`bounds`]); what the death of one node may cost ([`death`]); that nodes did what a run is about
 //! ([`work`]). [`judge()`] applies all that a run has evidence for. It knows nothing of how the store works

@@ -37,7 +37,7 @@ pub struct Target<'a> {
     /// Inputs in a run by number.
     pub inputs: usize,
     /// Makes checksums and lengths of an input good again.
-    pub mend: &'a dyn Fn(&mut [u8]),
+    pub fix_checksums: &'a dyn Fn(&mut [u8]),
     /// Reads an input, panics if that breaks a promise, and tells the outcome.
     pub run: &'a dyn Fn(&[u8]) -> String,
 }
@@ -104,7 +104,7 @@ pub fn drive(
     } {
         let mut input = mutate::mutated(&pool, target.words, &mut dice);
         if dice.coin() {
-            (target.mend)(&mut input);
+            (target.fix_checksums)(&mut input);
         }
         input.truncate(INPUT_MAX_BYTES);
         if feed(target, &input, &mut ran) {
@@ -176,7 +176,7 @@ mod tests {
             seeds: vec![b"length 5 then hello".to_vec()],
             words: &[b"magic"],
             inputs: 20_000,
-            mend: &|_| (),
+            fix_checksums: &|_| (),
             run,
         }
     }

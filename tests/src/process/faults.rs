@@ -339,7 +339,9 @@ impl Fault {
         drop(begun);
         let node = self.nodes()[0];
         match self {
-            Self::Cut { .. } | Self::Loss { .. } | Self::Narrow { .. } => ground.network.mend()?,
+            Self::Cut { .. } | Self::Loss { .. } | Self::Narrow { .. } => {
+                ground.network.clear_faults()?
+            }
             Self::Pause { node } => ground.cluster.signal(*node, "CONT"),
             Self::FullDisk { node } | Self::FullStart { node } => ground.empty(*node),
             Self::Clock { .. } => ground.cluster.kill(node),

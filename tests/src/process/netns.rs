@@ -100,7 +100,7 @@ fn settle_in() -> Result<(), Missing> {
     run("ip", &["link", "set", "lo", "up"])
 }
 
-/// The nodes' network. Everything that was done to it ends with [`Network::mend`], and it with the world.
+/// The nodes' network. Everything that was done to it ends with [`Network::clear_faults`], and it with the world.
 #[derive(Debug)]
 pub struct Network {
     nodes: usize,
@@ -207,7 +207,7 @@ impl Network {
     ///
     /// # Errors
     /// As [`Network::cut`].
-    pub fn mend(&self) -> Result<(), Missing> {
+    pub fn clear_faults(&self) -> Result<(), Missing> {
         for node in 0..self.nodes {
             Self::at(node, &["iptables", "-w", "-F", "INPUT"])?;
             if said(node, &["tc", "qdisc", "show", "dev", "eth0"]).contains("tbf") {

@@ -121,7 +121,7 @@ impl Sim {
             ("copies handed back", count(&shelves.copies_handed_back)),
             ("hints handed back", count(&shelves.hints_handed_back)),
             ("read repairs", count(&figures.repairs)),
-            ("keys mended by trees", count(&shared.repairs.repaired)),
+            ("keys repaired by trees", count(&shared.repairs.repaired)),
             ("hedged reads", count(&figures.hedged)),
             ("forwarded requests", count(&figures.forwarded)),
         ]);

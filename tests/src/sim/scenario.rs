@@ -215,7 +215,7 @@ pub async fn tell(story: &Scenario) -> Told {
     for session in sessions {
         session.await.expect("a session ends");
     }
-    stage.mend().await;
+    stage.clear_faults().await;
     if let Some(operator) = operator {
         stage.until_moved(&operator).await;
     }

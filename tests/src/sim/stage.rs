@@ -144,7 +144,7 @@ impl<'a> Stage<'a> {
     }
 
     /// Ends every fault and starts whoever does not run.
-    pub async fn mend(&mut self) {
+    pub async fn clear_faults(&mut self) {
         let story = self.story;
         for place in self.active.clone() {
             self.end(place, &story.script.0[place].fault).await;

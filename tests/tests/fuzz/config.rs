@@ -43,6 +43,7 @@ fn configuration() {
         b"null", b"~", b": ", b"- ", b"&a ", b"*a", b"|\n", b"'", b"\"", b"0x7f", b".inf",
         b"10GiB", b"5ms",
     ];
-    let target = Target { name: "config", seeds, words, inputs: 4_000, mend: &|_| (), run: &fed };
+    let target =
+        Target { name: "config", seeds, words, inputs: 4_000, fix_checksums: &|_| (), run: &fed };
     assert!(run(&target).outcomes.len() > 20);
 }

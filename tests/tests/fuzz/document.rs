@@ -99,6 +99,7 @@ fn documents() {
         b"\"dc2\"",
         b"\\u0000",
     ];
-    let target = Target { name: "document", seeds, words, inputs: 5_000, mend: &|_| (), run: &fed };
+    let target =
+        Target { name: "document", seeds, words, inputs: 5_000, fix_checksums: &|_| (), run: &fed };
     assert!(run(&target).outcomes.len() > 20);
 }

@@ -9,7 +9,7 @@ use kvasir::peer::{Goodbye, Hello, Reply, Request};
 use kvasir_core::id::NodeId;
 use kvasir_tests::fuzz::{Target, crc32c, run};
 
-fn mend(input: &mut [u8]) {
+fn fix_checksums(input: &mut [u8]) {
     let mut at = 0;
     while input.len() >= at + HEADER_BYTES {
         let claimed =
@@ -100,7 +100,13 @@ fn frames_in_any_pieces() {
         encode(&header(FrameKind::Request), &apply.encode()).unwrap().to_vec(),
         [hello, encode(&header(FrameKind::Reply), &Reply::Applied.encode()).unwrap()].concat(),
     ];
-    let target =
-        Target { name: "frames", seeds, words: &[b"KVF1"], inputs: 12_000, mend: &mend, run: &fed };
+    let target = Target {
+        name: "frames",
+        seeds,
+        words: &[b"KVF1"],
+        inputs: 12_000,
+        fix_checksums: &fix_checksums,
+        run: &fed,
+    };
     assert!(run(&target).outcomes.len() > 25);
 }

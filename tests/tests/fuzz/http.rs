@@ -126,6 +126,7 @@ fn requests() {
         b" \t",
     ];
     let seeds = seeds.iter().map(|seed| seed.to_vec()).collect();
-    let target = Target { name: "http", seeds, words, inputs: 4_000, mend: &|_| (), run: &fed };
+    let target =
+        Target { name: "http", seeds, words, inputs: 4_000, fix_checksums: &|_| (), run: &fed };
     assert!(run(&target).outcomes.len() >= 8);
 }

@@ -44,8 +44,14 @@ fn cursors() {
     let elsewhere = Cursor { cluster: ClusterId::from_bytes([8; 16]), ..list(b"b", b"cart/") };
     seeds.push(elsewhere.encode(&Place::of(1, b"k")).into_bytes());
     let words: &[&[u8]] = &[b"=", b"-_", b"AAAA"];
-    let target =
-        Target { name: "cursor", seeds, words, inputs: 20_000, mend: &|_| (), run: &taken };
+    let target = Target {
+        name: "cursor",
+        seeds,
+        words,
+        inputs: 20_000,
+        fix_checksums: &|_| (),
+        run: &taken,
+    };
     assert!(run(&target).outcomes.len() >= 6);
 }
 
@@ -104,6 +110,7 @@ fn batches() {
         b"\"\"",
     ];
     let seeds = seeds.iter().map(|seed| seed.to_vec()).collect();
-    let target = Target { name: "batch", seeds, words, inputs: 20_000, mend: &|_| (), run: &batch };
+    let target =
+        Target { name: "batch", seeds, words, inputs: 20_000, fix_checksums: &|_| (), run: &batch };
     assert!(run(&target).outcomes.len() >= 6);
 }

@@ -34,7 +34,7 @@ fn u32_at(bytes: &[u8], at: usize) -> usize {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]) as usize
 }
 
-fn mend(input: &mut [u8]) {
+fn fix_checksums(input: &mut [u8]) {
     if input.len() < START {
         return;
     }
@@ -179,6 +179,13 @@ fn segments() {
     let whole = written();
     let seeds = vec![whole[..START].to_vec(), whole[..whole.len() / 2].to_vec(), whole, Vec::new()];
     let words: &[&[u8]] = &[b"KVLOG\0\0\n", &[0; 40], &[1, 0, 0, 0, 0], &[3, 0, 0, 0, 0]];
-    let target = Target { name: "log_recovery", seeds, words, inputs: 800, mend: &mend, run: &fed };
+    let target = Target {
+        name: "log_recovery",
+        seeds,
+        words,
+        inputs: 800,
+        fix_checksums: &fix_checksums,
+        run: &fed,
+    };
     assert!(run(&target).outcomes.len() > 8);
 }

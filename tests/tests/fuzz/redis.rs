@@ -79,6 +79,7 @@ fn commands() {
         b"\xff",
     ];
     let seeds = seeds.iter().map(|seed| seed.to_vec()).collect();
-    let target = Target { name: "redis", seeds, words, inputs: 20_000, mend: &|_| (), run: &fed };
+    let target =
+        Target { name: "redis", seeds, words, inputs: 20_000, fix_checksums: &|_| (), run: &fed };
     assert!(run(&target).outcomes.len() >= 20);
 }

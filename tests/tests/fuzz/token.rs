@@ -48,7 +48,8 @@ fn tokens() {
     seeds.push(other.into_bytes());
     seeds.push(Token::encode(&SECRET, CLUSTER, 12, &contexts()[1]).unwrap().into_bytes());
     let words: &[&[u8]] = &[b"=", b"-_", b"AAAA"];
-    let target = Target { name: "token", seeds, words, inputs: 20_000, mend: &|_| (), run: &taken };
+    let target =
+        Target { name: "token", seeds, words, inputs: 20_000, fix_checksums: &|_| (), run: &taken };
     assert!(run(&target).outcomes.len() >= 6);
 }
 
@@ -84,7 +85,13 @@ fn sets() {
     let both = one.merge(&two);
     let seeds =
         vec![one.encode(), two.encode(), both.encode(), Record::merged(both).encode(), Vec::new()];
-    let target =
-        Target { name: "set", seeds, words: &[], inputs: 20_000, mend: &|_| (), run: &set };
+    let target = Target {
+        name: "set",
+        seeds,
+        words: &[],
+        inputs: 20_000,
+        fix_checksums: &|_| (),
+        run: &set,
+    };
     assert!(run(&target).outcomes.len() >= 6);
 }

@@ -25,7 +25,7 @@ fn replicas_converge_by_trees_alone_after_any_fault() {
     for other in ["copies handed back", "hints handed back", "read repairs"] {
         assert_eq!(found.work.done(other), 0, "{other}");
     }
-    assert!(found.work.done("keys mended by trees") > 0);
+    assert!(found.work.done("keys repaired by trees") > 0);
     for kind in Scenario::KINDS.iter().filter(|_| seeds >= SEEDS) {
         assert!(found.fired.contains_key(kind), "no {kind} in {} stories", found.stories);
     }
@@ -112,11 +112,11 @@ fn a_node_that_was_away_longer_than_hints_last_is_compared_first_and_a_crash_cos
         let begun = Instant::now();
         for key in 0..KEYS {
             while digest(&sim, 2, key).await != digest(&sim, 0, key).await {
-                assert!(begun.elapsed() < Duration::from_secs(30), "key {key} is not mended");
+                assert!(begun.elapsed() < Duration::from_secs(30), "key {key} is not repaired");
                 sleep(Duration::from_millis(200)).await;
             }
         }
-        println!("{KEYS} keys mended within {:?} of the return", begun.elapsed());
+        println!("{KEYS} keys repaired within {:?} of the return", begun.elapsed());
         let tree = &status(&sim, 2).await["tree"];
         assert_eq!((&tree["rebuiltChunks"], &tree["doubtfulChunks"]), (&0.into(), &0.into()));
         assert!(tree["changes"].as_u64() > Some(0), "the log was replayed into it");

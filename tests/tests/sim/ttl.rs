@@ -241,7 +241,7 @@ fn trees_agree_on_values_that_end_while_clocks_differ() {
             let grown = |field: usize| after[field] - before[field];
             println!("host {host}: {} comparisons, {} bytes", grown(0), grown(3));
             assert!(grown(0) >= 40, "two neighbours, every two seconds");
-            assert_eq!((grown(1), after[2]), (0, 0), "nothing was mended, nothing differs");
+            assert_eq!((grown(1), after[2]), (0, 0), "nothing was repaired, nothing differs");
             assert!(grown(3) <= grown(0) * (64 * 11 + 200), "nothing but sums");
         }
         for host in 0..3 {

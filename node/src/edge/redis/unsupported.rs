@@ -8,7 +8,7 @@ const GROUPS: &[(&str, &str)] = &[
     ),
     (
         "pfadd pfcount pfmerge pfdebug pfselftest setbit getbit bitcount bitop bitpos bitfield bitfield_ro",
-        "bitmaps and HyperLogLog are not implemented. try: a set, or separate counters",
+        "Kvasir has no bitmaps or HyperLogLog. try: a set, or separate counters",
     ),
     (
         "lpush rpush lpop rpop lrange llen lindex lset linsert lrem ltrim lpos lmove rpoplpush lpushx rpushx lmpop \
@@ -28,7 +28,7 @@ const GROUPS: &[(&str, &str)] = &[
     ),
     (
         "subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe publish spublish pubsub monitor",
-        "Pub/Sub and change notifications are not implemented. try: poll the key",
+        "Kvasir has no Pub/Sub or change notifications. try: poll the key",
     ),
     (
         "rename renamenx copy move swapdb msetnx lcs sort sort_ro smove sinterstore sunionstore sdiffstore",
