@@ -17,9 +17,10 @@ import tempfile
 import time
 import urllib.request
 
-BASE_PORT = 18600
+# The first of a thousand ports.
+BASE_PORT = int(os.environ.get("KVASIR_BENCH_PORT", 18600))
 REDIS_PORT = BASE_PORT + 999
-BEFORE_BASE_PORT = BASE_PORT + 1000
+BEFORE_BASE_PORT = BASE_PORT + 500
 TICK_US = 1_000_000 / os.sysconf("SC_CLK_TCK")
 LOAD = ["-h", "127.0.0.1", "-c", "50", "-d", "200", "-r"]
 # Different keys of strings, and different fields and members: redis-benchmark puts all of them into one hash and one set.
@@ -40,13 +41,29 @@ class Server:
     """A process with all of its children, and the port to ask."""
 
     def __init__(self, command, port):
+        with socket.socket() as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            try:
+                probe.bind(("127.0.0.1", port))
+            except OSError as error:
+                raise SystemExit(f"port {port}: {error.strerror}; choose other ports with KVASIR_BENCH_PORT") from None
         self.port = port
         self.folder = tempfile.mkdtemp()
         command = [word.replace("FOLDER", self.folder) for word in command]
-        self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL, start_new_session=True)
+        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, start_new_session=True)
 
     def __enter__(self):
+        try:
+            return self.wait_until_ready()
+        except BaseException:
+            # `with` ends only what it has entered.
+            self.__exit__()
+            raise
+
+    def wait_until_ready(self):
         for _ in range(300):
+            if self.process.poll() is not None:
+                break
             try:
                 with socket.create_connection(("127.0.0.1", self.port), 1) as client:
                     client.settimeout(5)
@@ -56,8 +73,6 @@ class Server:
             except OSError:
                 pass
             time.sleep(0.1)
-        # `with` ends only what it has entered.
-        self.__exit__()
         raise SystemExit(f"{self.process.args[0]} does not answer Redis clients at port {self.port}")
 
     def __exit__(self, *_):
@@ -68,6 +83,11 @@ class Server:
         except subprocess.TimeoutExpired:
             os.killpg(self.process.pid, signal.SIGKILL)
         shutil.rmtree(self.folder)
+
+    def console(self, line):
+        """Types a command into `kvasir dev`."""
+        self.process.stdin.write(f"{line}\n".encode())
+        self.process.stdin.flush()
 
     def processes(self):
         """Every process that it started, as `/proc/PID/stat` has it after the name."""
@@ -96,17 +116,25 @@ def redis(fsync):
     return Server([*command.split(), "--save", ""], REDIS_PORT)
 
 
-def kvasir(program, nodes, workers, durability, settings=(), base_port=BASE_PORT):
-    command = f"{program} dev --nodes {nodes} --base-port {base_port} --keep FOLDER --set workers.count={workers}"
-    server = Server([*command.split(), *(f"--set={setting}" for setting in settings)], base_port + 300)
-    with_settings = urllib.request.Request(
-        f"http://127.0.0.1:{base_port}/v1/buckets/redis-0",
-        json.dumps({"durability": durability}).encode(),
-        method="PUT",
-    )
-    server.__enter__()
-    urllib.request.urlopen(with_settings, timeout=10).close()
-    return server
+@contextlib.contextmanager
+def kvasir(program, nodes, workers, durability, settings=(), base_port=BASE_PORT, datacenters=1):
+    words = f"dev --nodes {nodes} --datacenters {datacenters} --base-port {base_port} --keep FOLDER --set workers.count={workers}"
+    with Server([program, *words.split(), *(f"--set={setting}" for setting in settings)], base_port + 300) as server:
+        http_json("PUT", base_port, "/v1/buckets/redis-0", {"durability": durability})
+        yield server
+
+
+def http_json(method, port, path, body=None):
+    request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", body and json.dumps(body).encode(), method=method)
+    with urllib.request.urlopen(request, timeout=60) as response:
+        return json.load(response)
+
+
+def table(caption, header, rows):
+    """Prints Markdown."""
+    print(f"\n{caption}:\n")
+    for cells in header, ["---"] + ["--:"] * (len(header) - 1), *rows:
+        print(f"| {' | '.join(cells)} |", flush=True)
 
 
 def ask(server, test, pipeline, requests):
