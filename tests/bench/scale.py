@@ -135,32 +135,32 @@ class Cluster:
             if result["status"] >= 300:
                 self.fail(f"a put returned {result}")
 
-    def preload(self, protocols):
+    def preload(self):
         # Blind writes would pile up siblings in the default mode.
         epoch = http_json("PUT", self.port(HTTP, 0), "/v1/buckets/bench", {"mode": "lastWriteWins"})["epoch"]
         self.wait_until(
             "all nodes know the buckets",
             lambda: all(each.get("cluster", {}).get("epoch", 0) >= epoch for each in self.statuses()),
         )
-        chunks = [range(self.keys)[first : first + 250] for first in range(0, self.keys, 250)]
         with ThreadPoolExecutor(4) as pool:
-            for protocol in protocols:
+            for protocol, keys in self.keys.items():
+                chunks = [range(keys)[first : first + 250] for first in range(0, keys, 250)]
                 list(pool.map(self.write, [protocol] * len(chunks), chunks))
 
     def check_redis_keys(self):
         """redis-benchmark takes a miss for a success."""
         for node in self.live:
-            self.pipeline(node, [f"EXISTS {key(random.randrange(self.keys))}" for _ in range(100)], b":1\r\n")
+            self.pipeline(node, [f"EXISTS {key(random.randrange(self.keys['redis']))}" for _ in range(100)], b":1\r\n")
 
     def client(self, load, node, round_trips):
         if load.protocol == "redis":
             return (
                 f"redis-benchmark -h 127.0.0.1 -p {self.port(REDIS, node)} -c {CONNECTIONS} -P {load.depth} -d {VALUE_BYTES}"
-                f" -r {self.keys} -n {round_trips * load.depth} -t {load.op} --csv"
+                f" -r {self.keys[load.protocol]} -n {round_trips * load.depth} -t {load.op} --csv"
             ).split()
         words = (
             f"-t 1 -c {CONNECTIONS} -d {TIMEOUT} http://127.0.0.1:{self.port(HTTP, node)}"
-            f" -- {load.op} {load.depth} {round_trips} {self.keys} {VALUE_BYTES} {random.getrandbits(31)}"
+            f" -- {load.op} {load.depth} {round_trips} {self.keys[load.protocol]} {VALUE_BYTES} {random.getrandbits(31)}"
         )
         return ["wrk", "-s", Path(__file__).with_suffix(".lua"), *words.split()]
 
@@ -202,10 +202,12 @@ class Cluster:
 def start_clusters(args, stack):
     """Loaded and in their shapes, by name."""
     programs = {"": args.kvasir, "-before": args.before} if args.before else {"": args.kvasir}
-    protocols = sorted({LOADS[name].protocol for name in args.loads})
+    # As many keys again for HTTP would make loading take as long as all measurements.
+    counts = {"redis": args.keys, "http": max(args.keys // 5, 1)}
+    keys = {load.protocol: counts[load.protocol] for load in map(LOADS.get, args.loads)}
     # The join has to outlast all measurements, with a wide margin.
     seconds = len(programs) * len(args.shapes) * len(args.loads) * (args.runs + 2) * args.seconds
-    move_rate = max(args.keys * len(protocols) * VALUE_BYTES // round(60 + 3 * seconds), 1024)
+    move_rate = max(sum(keys.values()) * VALUE_BYTES // round(60 + 3 * seconds), 16 * 1024)
     clusters, port = {}, BASE_PORT
     for shape in args.shapes:
         _, nodes, datacenters = SHAPES[shape]
@@ -215,8 +217,8 @@ def start_clusters(args, stack):
             print(f"loading cluster {name}", file=sys.stderr)
             server = stack.enter_context(kvasir(program, nodes, 1, "group", settings + args.set, port, datacenters))
             port += nodes + 1
-            cluster = clusters[name] = Cluster(server, shape, name, args.keys)
-            cluster.preload(protocols)
+            cluster = clusters[name] = Cluster(server, shape, name, keys)
+            cluster.preload()
             if shape == "down":
                 server.console(f"kill {cluster.live.pop()}")
             elif shape == "join":
@@ -308,7 +310,7 @@ def main():
     parser.add_argument("--loads", **some_of(LOADS))
     parser.add_argument("--runs", type=int, default=3, help="measurements per cell (default: 3)")
     parser.add_argument("--seconds", type=float, default=1, help="approximate length of a measurement (default: 1)")
-    parser.add_argument("--keys", type=int, default=100_000, help="distinct keys per protocol (default: 100000)")
+    parser.add_argument("--keys", type=int, default=100_000, help="distinct Redis keys (default: 100000); HTTP uses a fifth")
     parser.add_argument("--set", action="append", default=[], metavar="SECTION.KEY=VALUE", help="a setting for all nodes")
     parser.add_argument("--profile", type=Path, metavar="DIR", help="perf record an extra run of each cell, as SHAPE.LOAD.data")
     args = parser.parse_args()
