@@ -1,7 +1,7 @@
-"""The Redis port beside Debian's Redis, asked by redis-benchmark in turns; for `tests/run bench redis`.
+"""The Redis port against Kvrocks, Valkey and Redis under redis-benchmark; for `tests/run bench redis`.
 
 Each turn starts a fresh server, gives it keys and asks for each row once. The figures are medians over the turns.
-With --before, another program of Kvasir takes the place of Redis.
+With --before, another program of Kvasir takes the place of the peers.
 """
 
 import argparse
@@ -13,9 +13,11 @@ import signal
 import socket
 import statistics
 import subprocess
+import sys
 import tempfile
 import time
 import urllib.request
+from functools import partial
 
 # The first of a thousand ports.
 BASE_PORT = int(os.environ.get("KVASIR_BENCH_PORT", 18600))
@@ -26,8 +28,12 @@ LOAD = ["-h", "127.0.0.1", "-c", "50", "-d", "200", "-r"]
 # Different keys of strings, and different fields and members: redis-benchmark puts all of them into one hash and one set.
 KEYS, PARTS = 1_000_000, 1_000
 STRINGS, TYPES = ("set", "get"), ("incr", "hset", "sadd")
-# What an answer to a write promises: the durability of the bucket, and the appendfsync of Redis that comes next to it.
-PROMISES = {"periodic": "everysec", "group": "always"}
+# For each durability of Kvasir, the closest setting of Redis and Valkey, and of Kvrocks. Kvrocks has no periodic sync:
+# with `no` it leaves its write-ahead log to the kernel, which is slightly weaker.
+APPENDFSYNC = {"periodic": "everysec", "group": "always"}
+ROCKSDB_SYNC = {"periodic": "no", "group": "yes"}
+# Kvrocks shares a sync only between workers, so its best count depends on the workload. Its default is 8.
+KVROCKS_WORKERS = {"Kvrocks, 1 worker": 1, "Kvrocks, 8 workers": 8}
 # Nodes, and workers of each.
 SHAPES = {"1 worker": (1, 1), "2 workers": (1, 2), "3 nodes": (3, 1)}
 # Requests of a row, by the length of its pipeline.
@@ -111,9 +117,14 @@ class Server:
                 yield next(int(line.split()[1]) / 1024 for line in file if line.startswith("VmHWM"))
 
 
-def redis(fsync):
-    command = f"redis-server --port {REDIS_PORT} --bind 127.0.0.1 --dir FOLDER --appendonly yes --appendfsync {fsync}"
-    return Server([*command.split(), "--save", ""], REDIS_PORT)
+def redis(program, durability):
+    command = f"{program} --port {REDIS_PORT} --bind 127.0.0.1 --dir FOLDER --appendonly yes"
+    return Server([*command.split(), "--appendfsync", APPENDFSYNC[durability], "--save", ""], REDIS_PORT)
+
+
+def kvrocks(workers, durability):
+    command = f"kvrocks --port {REDIS_PORT} --bind 127.0.0.1 --dir FOLDER --log-dir FOLDER --workers {workers}"
+    return Server([*command.split(), "--rocksdb.write_options.sync", ROCKSDB_SYNC[durability]], REDIS_PORT)
 
 
 @contextlib.contextmanager
@@ -149,6 +160,18 @@ def ask(server, test, pipeline, requests):
     return float(figures[1]), float(figures[6]), spent
 
 
+def ask_fewer_writes(server, test, pipeline, requests):
+    """For a server that syncs each write, and would take minutes. MSET adds the other keys, so that GETs hit as often."""
+    if test == "get":
+        return ask(server, test, pipeline, requests)
+    measured, batch = requests // 25, 500
+    result = ask(server, test, pipeline, measured)
+    if test == "set":
+        command = f"redis-benchmark -h 127.0.0.1 -p {server.port} -c 1 -r {KEYS} -n {(requests - measured) // batch} MSET"
+        subprocess.run(command.split() + ["key:__rand_int__", "x" * 200] * batch, check=True, capture_output=True, timeout=300)
+    return result
+
+
 def large_hash(server):
     """Fields a second with which one client makes a hash of 10,000, and the most memory in MiB that a process held."""
     fields, together = 10_000, 100
@@ -163,30 +186,56 @@ def large_hash(server):
         return fields / (time.monotonic() - began), max(server.memory_mib())
 
 
-def beside_redis(program, turns, tests, promises):
+def print_settings(program, durabilities):
+    for each in program, "kvrocks", "valkey-server", "redis-server":
+        print("-", subprocess.check_output([each, "--version"], text=True).partition(" sha=")[0].strip())
+    for durability in durabilities:
+        print(
+            f"- `{durability}`: Kvrocks with `rocksdb.write_options.sync {ROCKSDB_SYNC[durability]}`,",
+            f"Valkey and Redis with `appendfsync {APPENDFSYNC[durability]}` and no snapshots",
+        )
+    print("- All other settings are defaults.")
+
+
+def print_results(rows, systems):
+    """`rows` has what `ask` returned, by workload, system and turn."""
+    for column, (caption, style) in enumerate((("Requests/s", ",.0f"), ("p99, ms", ".1f"), ("CPU time per request, µs", ".1f"))):
+        lines = []
+        for row, results in rows.items():
+            medians = {system: statistics.median(turn[column] for turn in results[system]) for system in systems}
+            cells = {system: format(median, style) for system, median in medians.items()}
+            if column == 0:
+                for shape in SHAPES:
+                    cells[shape] += f" ({medians[shape] / max(map(medians.get, KVROCKS_WORKERS)):.2f})"
+            lines.append([row, *cells.values()])
+        header = ["Workload", *(f"Kvasir, {system}" if system in SHAPES else system for system in systems)]
+        table(caption + (" (ratio to the faster Kvrocks)" if column == 0 else ""), header, lines)
+
+
+def beside_peers(program, turns, tests, durabilities):
+    systems = {
+        "Redis": partial(redis, "redis-server"),
+        "Valkey": partial(redis, "valkey-server"),
+        **{name: partial(kvrocks, workers) for name, workers in KVROCKS_WORKERS.items()},
+        **{name: partial(kvasir, program, *shape) for name, shape in SHAPES.items()},
+    }
+    print_settings(program, durabilities)
     rows, large = {}, {}
-    for _ in range(turns):
-        for durability, fsync in promises.items():
-            for system, shape in {"Redis": None, **SHAPES}.items():
-                with kvasir(program, *shape, durability) if shape else redis(fsync) as server:
-                    ask(server, tests[0], 16, WARM_UP)
+    for turn in range(turns):
+        for durability in durabilities:
+            for system, start in systems.items():
+                print(f"turn {turn + 1}, {durability}: {system}", file=sys.stderr)
+                measure = ask_fewer_writes if system in KVROCKS_WORKERS and durability == "group" else ask
+                with start(durability) as server:
+                    measure(server, tests[0], 16, WARM_UP)
                     for pipeline, requests in REQUESTS.items():
                         for test in tests:
-                            row = f"{test.upper()}, pipeline {pipeline}, `{durability}` beside `{fsync}`"
-                            rows.setdefault(row, {}).setdefault(system, []).append(
-                                ask(server, test, pipeline, requests)
-                            )
+                            row = f"{test.upper()}, pipeline {pipeline}, `{durability}`"
+                            rows.setdefault(row, {}).setdefault(system, []).append(measure(server, test, pipeline, requests))
                     if tests == TYPES:
                         large.setdefault(system, []).append(large_hash(server))
-    print("| row | Redis, op/s | 1 worker | 2 workers | 3 nodes | p99 ms | µs of processor for a request |")
-    print("|---|---:|---:|---:|---:|---|---|")
-    for row, systems in rows.items():
-        median = {name: [statistics.median(column) for column in zip(*turns, strict=True)] for name, turns in systems.items()}
-        peer = median["Redis"][0]
-        rates = [f"{rate:,.0f} ({rate / peer:.2f})" for rate, _, _ in list(median.values())[1:]]
-        waits = ", ".join(f"{wait:.1f}" for _, wait, _ in median.values())
-        spent = ", ".join(f"{spent:.1f}" for _, _, spent in median.values())
-        print(f"| {row} | {peer:,.0f} | {' | '.join(rates)} | {waits} | {spent} |")
+    print_results(rows, systems)
+    print()
     for system, figures in large.items():
         rate, memory = (statistics.median(column) for column in zip(*figures, strict=True))
         print(f"{system}: a hash of 10,000 fields at {rate:,.0f} fields/s, {memory:,.0f} MiB held at most")
@@ -203,10 +252,10 @@ def times_as_fast(new, old, test, pipeline, requests, turn):
     return seconds[old] / seconds[new]
 
 
-def beside_before(program, before, turns, tests, promises):
+def beside_before(program, before, turns, tests, durabilities):
     rows = {}
     for turn in range(turns):
-        for durability in promises:
+        for durability in durabilities:
             for system, shape in SHAPES.items():
                 with (
                     kvasir(program, *shape, durability) as new,
@@ -229,17 +278,19 @@ def beside_before(program, before, turns, tests, promises):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--kvasir", required=True, help="the program")
-    parser.add_argument("--before", metavar="FILE", help="another program of Kvasir, to compare with instead of Redis")
+    parser.add_argument("--before", metavar="FILE", help="another program of Kvasir, to compare with instead of the peers")
     parser.add_argument("--turns", type=int, default=3)
     parser.add_argument("--types", action="store_true", help="counters, hashes and sets instead of strings")
+    parser.add_argument("--durability", choices=APPENDFSYNC, help="only this one (default: both; periodic with --types)")
     wish = parser.parse_args()
     if wish.before and not shutil.which(wish.before):
         parser.error(f"--before: {wish.before} is no program; name the file of a kvasir that has the Redis port")
-    tests, promises = (TYPES, {"periodic": "everysec"}) if wish.types else (STRINGS, PROMISES)
+    tests = TYPES if wish.types else STRINGS
+    durabilities = [wish.durability] if wish.durability else ["periodic"] if wish.types else list(APPENDFSYNC)
     if wish.before:
-        beside_before(wish.kvasir, wish.before, wish.turns, tests, promises)
+        beside_before(wish.kvasir, wish.before, wish.turns, tests, durabilities)
     else:
-        beside_redis(wish.kvasir, wish.turns, tests, promises)
+        beside_peers(wish.kvasir, wish.turns, tests, durabilities)
 
 
 if __name__ == "__main__":
