@@ -2,6 +2,7 @@
 
 pub mod background;
 pub mod backpressure;
+pub mod batcher;
 pub mod cluster;
 pub mod coordinator;
 pub mod edge;

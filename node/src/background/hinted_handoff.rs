@@ -17,16 +17,19 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{self, StreamExt};
 use kvasir_core::hinted_handoff::Handoff;
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::Durability;
 use kvasir_core::version::{Record, SiblingSet};
 use kvasir_storage::TableKey;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::handoff_schedule::{AGAIN, Agenda, Look};
-use crate::peer::{Peers, Refusal, Reply, Request, Route};
+use crate::batcher::{Batch, Batcher};
+use crate::peer::{BATCH_BYTES, BatchCall, Item, Operation, Peers, Refusal, Reply, Route};
 use crate::planted::Bug;
 use crate::replica::hint_store::{Entry, Hint, unstamped};
 use crate::replica::{Formed, Replica, Shelf, StandIns, View, Views};
@@ -50,6 +53,8 @@ pub struct HintedHandoff {
     pub views: Arc<Views>,
     /// Connections of the worker that runs this.
     pub peers: Rc<Peers>,
+    /// Collects the deliveries for each peer.
+    pub batcher: Rc<Batcher>,
     /// A hint this old is dropped.
     pub hints_max_age: Duration,
 }
@@ -201,6 +206,9 @@ impl HintedHandoff {
         let both = owners.contains(&target) && owners.contains(&pass.view.me);
         let mut handed_back = false;
         if both && !old {
+            if pass.address(target).is_none() {
+                return Ok(());
+            }
             let set = self.replica.read(of).await.map_err(|e| e.to_string())?;
             handed_back = self.give(pass, route, of, &set, target).await;
             if !handed_back {
@@ -230,20 +238,29 @@ impl HintedHandoff {
         if owner == pass.view.me {
             return self.take(key, set, pass.view.generation).await;
         }
-        let Some(address) = pass.view.reachable(owner) else { return false };
-        if pass.silent.borrow().contains(&owner) {
-            return false;
-        }
-        let request = Request::Handoff {
-            bucket: Bytes::copy_from_slice(key.bucket()),
-            key: Bytes::copy_from_slice(key.key()),
-            set: set.encode().into(),
+        let Some(address) = pass.address(owner) else { return false };
+        let (set, (sender, reply)) = (Bytes::from(set.encode()), oneshot::channel());
+        let new = || Delivery {
+            peers: self.peers.clone(),
+            node: owner,
+            address: address.to_string(),
+            // The entry was read after the view was taken.
+            generation: pass.view.generation,
+            document: pass.formed.ring.hash().0,
+            bytes: 0,
+            items: Vec::new(),
         };
-        let deadline = Instant::now() + ANSWER;
-        // What is kept was read after the view was taken.
-        let head = (Some(route), pass.view.generation);
-        let answer = self.peers.call_stamped(owner, address, head, &request, deadline).await;
-        match answer.map(|answer| answer.reply) {
+        let accepts = |batch: &Delivery, set: &Bytes| {
+            batch.node == owner && batch.bytes + set.len() < BATCH_BYTES
+        };
+        self.batcher.submit(set, accepts, new, |batch, set| {
+            batch.bytes += set.len();
+            batch.items.push((
+                Item { key: key.clone(), route, operation: Operation::Handoff(set) },
+                Some(sender),
+            ));
+        });
+        match reply.await {
             Ok(Reply::HandedBack { pause_ms }) => {
                 pass.gave.set(true);
                 tokio::time::sleep(Duration::from_millis(pause_ms)).await;
@@ -275,6 +292,11 @@ impl HintedHandoff {
 }
 
 impl Pass<'_> {
+    /// Where a node listens, unless it is down or has failed in this pass.
+    fn address(&self, node: NodeId) -> Option<&str> {
+        self.view.reachable(node).filter(|_| !self.silent.borrow().contains(&node))
+    }
+
     /// The entry of a key's partition, and everybody who stores its writes. None while one of its slots
     /// has nobody to take a copy over: then the copy waits.
     fn owners(&self, key: &TableKey) -> Option<(Route, Vec<NodeId>)> {
@@ -286,6 +308,39 @@ impl Pass<'_> {
         }
         let owners = ring.owners(partition).iter().map(|owner| owner.node).collect();
         Some((Route { partition, version, entry_hash }, owners))
+    }
+}
+
+/// The entries that go to one owner in one frame. They all belong to the same pass.
+struct Delivery {
+    peers: Rc<Peers>,
+    node: NodeId,
+    address: String,
+    generation: u64,
+    document: [u8; 32],
+    bytes: usize,
+    items: Vec<(Item, Option<oneshot::Sender<Reply>>)>,
+}
+
+impl Batch for Delivery {
+    fn run(self: Box<Self>) -> LocalBoxFuture<'static, ()> {
+        Box::pin(async move {
+            let Self { peers, node, address, generation, document, items, .. } = *self;
+            let (items, mut senders): (Vec<_>, Vec<_>) = items.into_iter().unzip();
+            let deadline = Instant::now() + ANSWER;
+            let call = BatchCall {
+                peers: &peers,
+                node,
+                address: &address,
+                generation,
+                document,
+                deadline,
+            };
+            call.send(items, |index, answer| {
+                _ = senders[index].take().map(|sender| sender.send(answer.reply))
+            })
+            .await;
+        })
     }
 }
 

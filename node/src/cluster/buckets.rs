@@ -22,7 +22,6 @@ use super::ballots;
 use super::control::Control;
 use super::errors::{ChangeError, ProposeError};
 use super::handle::{Asked, BucketChange};
-use super::versions::speaks_0_2;
 
 /// How often a change is planned anew after another one was faster.
 const RACES_MAX: u32 = 5;
@@ -54,9 +53,7 @@ async fn carry_out(control: &Rc<Control>, change: &BucketChange) -> Result<Seale
     for _ in 0..RACES_MAX {
         let newest = control.newest().ok_or(ProposeError::NoCluster)?;
         let planned = match change {
-            BucketChange::Settings(bucket, change) => {
-                plan_settings(control, &newest, bucket, change)?
-            }
+            BucketChange::Settings(bucket, change) => plan_settings(&newest, bucket, change)?,
             BucketChange::Restore(id, lock) => plan_restore(control, &newest, *id, lock.as_ref())?,
         };
         let Declared::Child(child) = planned else { return Ok(newest) };
@@ -70,16 +67,11 @@ async fn carry_out(control: &Rc<Control>, change: &BucketChange) -> Result<Seale
 }
 
 fn plan_settings(
-    control: &Control,
     newest: &Document,
     bucket: &BucketName,
     change: &SettingsChange,
 ) -> Result<Declared, BucketRefused> {
-    let unready = unready(control, newest);
-    let mode = change.mode.or(first_mode(newest, bucket).filter(|_| unready.is_none()));
-    if let Some(refused) = unready.filter(|_| mode == Some(Mode::Redis)) {
-        return Err(refused);
-    }
+    let mode = change.mode.or(first_mode(newest, bucket));
     declare(newest, bucket, &SettingsChange { mode, ..change.clone() })
 }
 
@@ -109,19 +101,4 @@ fn plan_restore(
 fn first_mode(document: &Document, bucket: &BucketName) -> Option<Mode> {
     let is_new = !document.buckets.contains_key(bucket);
     (is_new && bucket.is_database()).then_some(Mode::Redis)
-}
-
-/// The first member that may not know the mode `redis`: it could not read the cluster document any more.
-fn unready(control: &Control, document: &Document) -> Option<BucketRefused> {
-    let heard = control.gossip.borrow().members(control.now_ms());
-    document.members.keys().find_map(|node| {
-        let version = heard.iter().find(|member| member.id == *node).map(|member| &member.version);
-        match version {
-            Some(version) if speaks_0_2(version) => None,
-            version => Some(BucketRefused::Unready {
-                node: *node,
-                version: version.map_or_else(|| "unknown".to_owned(), Clone::clone),
-            }),
-        }
-    })
 }

@@ -25,7 +25,6 @@ pub mod stale_data;
 mod tenure_start;
 pub mod tenures;
 pub mod unfit;
-mod versions;
 
 pub use changes::Changes;
 pub use control::Control;

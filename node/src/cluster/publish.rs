@@ -9,7 +9,6 @@ use kvasir_core::reclaim::Report;
 use super::control::Control;
 use super::fitness::{unfit, unfit_for_all};
 use super::unfit::Unfit;
-use super::versions::{speaks_0_2, speaks_0_3, speaks_0_4, speaks_0_5, speaks_0_6};
 use crate::replica::{Member, View};
 
 /// Hands the present member list and document to the workers.
@@ -20,22 +19,8 @@ pub(super) fn publish(control: &Control) {
         let report = Report { generation: standing.generation, document, held: standing.held };
         let serves = standing.not_serving.is_none();
         let peer_address = profile.addresses.peer.clone();
-        let (several, parts) = (speaks_0_2(&profile.version), speaks_0_3(&profile.version));
-        let keyed_digests = speaks_0_5(&profile.version);
-        let tree_leaves = speaks_0_6(&profile.version);
-        let (lists_all, process) = (speaks_0_4(&profile.version), (profile.boot, profile.nonce));
-        let member = Member {
-            peer_address,
-            status,
-            serves,
-            several,
-            parts,
-            lists_all,
-            keyed_digests,
-            tree_leaves,
-            report,
-            process,
-        };
+        let process = (profile.boot, profile.nonce);
+        let member = Member { peer_address, status, serves, report, process };
         (profile.id, member)
     };
     let members: BTreeMap<NodeId, Member> =

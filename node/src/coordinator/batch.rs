@@ -24,13 +24,10 @@ impl KeyRequest {
             Self::Put(request) => KeyOutcome::Put(coordinator.put(request).await?),
             Self::Delete(request) => KeyOutcome::Delete(coordinator.delete(request).await?),
             Self::Update(UpdateRequest { caller, bucket, key, steps, deadline }) => {
-                let request =
-                    KeysRequest { caller, bucket, keys: vec![(key, steps.into())], deadline };
+                let request = KeysRequest { caller, bucket, keys: vec![(key, steps)], deadline };
                 let done = Cell::new(None);
                 coordinator.keys(request, &|_, outcome| done.set(Some(outcome))).await;
-                KeyOutcome::Update(
-                    done.take().unwrap_or(Err(RequestError::mismatch(true)))?.into_vec(),
-                )
+                KeyOutcome::Update(done.take().unwrap_or(Err(RequestError::mismatch(true)))?)
             }
         })
     }

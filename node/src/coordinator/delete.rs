@@ -6,37 +6,32 @@ use std::rc::Rc;
 use kvasir_core::version::{Context, Payload, Stamp};
 
 use super::error::RequestError;
+use super::overwrite;
 use super::plan::Plan;
+use super::read::read;
 use super::request::{DeleteOutcome, DeleteRequest};
-use super::worker::Coordinate;
-use super::write::Asked;
-use super::{get, over};
+use super::worker::Worker;
 use crate::replica::{Order, Writes};
 
 /// Deletes one key with this node as the coordinator.
 pub(super) async fn delete(
-    this: &Coordinate,
+    worker: &Worker,
     plan: &Rc<Plan>,
     request: &DeleteRequest,
 ) -> Result<DeleteOutcome, RequestError> {
-    let level = request.w.unwrap_or(plan.settings.w);
-    plan.tally(level)?;
+    let options =
+        plan.write_options(request.w, request.sloppy, request.durability, request.deadline);
+    plan.write_tally(options.level)?;
     let over = plan.last_write_wins().then_some(Stamp::default());
-    let sloppy = plan.sloppy(request.sloppy);
     let mut context = match &request.token {
         Some(token) => plan.context(Some(token))?,
         None if over.is_some() => Context::new(),
-        None => {
-            let seen = get::merged(this, plan, level.quorum(), sloppy, request.deadline).await?;
-            seen.set.context().clone()
-        }
+        None => read(worker, plan, options.quorum()).await?.set.context().clone(),
     };
     let writes = Writes::One(Payload::Tombstone, None);
-    let order = Order { context: context.clone(), writes, over };
+    let mut order = Order { context: context.clone(), writes, over };
     plan.token_fits(&context)?;
-    let durability = plan.durability(request.durability);
-    let asked = Asked { level, sloppy, durability, deadline: request.deadline };
-    let written = over::write(this, plan, order, asked).await?;
-    context.insert(written.dot);
-    Ok(DeleteOutcome { token: plan.token(&context)?, acks: written.acks })
+    let written = overwrite::write(worker, plan, &mut order, options).await?;
+    context.insert(written.minted.dot);
+    Ok(DeleteOutcome { token: plan.token(&context)?, acks: written.acks(options.durability) })
 }

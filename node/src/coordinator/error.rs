@@ -4,7 +4,6 @@
 //! it is through [`RequestError::may_be_stored`]. It travels in the form that [`super::wire`] gives it, so that a
 //! node may word it anew and is still understood by others.
 
-use kvasir_core::id::NodeId;
 use kvasir_core::quorum::{LevelError, Progress, Shortage, Tally};
 use kvasir_storage::{ReadError, WriteError};
 
@@ -120,16 +119,6 @@ pub enum RequestError {
         /// Why.
         reason: String,
     },
-}
-
-/// Why something is refused while a node of the cluster could not read it.
-pub fn needs_0_3(what: &str, older: NodeId) -> String {
-    format!("{what} cannot be read by node {older} yet. try: upgrade every node to 0.3 or newer")
-}
-
-/// Why a list of all buckets is refused while a node of the cluster knows none.
-pub fn needs_0_4(older: NodeId) -> String {
-    format!("node {older} cannot list all buckets yet. try: upgrade every node to 0.4 or newer")
 }
 
 /// Where acknowledgements are missing, in words.

@@ -1,290 +1,148 @@
-//! Hands a whole request to an owner of the key, for a node that owns nothing of it, or has no room for it.
+//! Forwards a request to an owner: a write of a key that this node does not own or has no room for, and any request once this
+//! node has left the cluster.
 //!
-//! Owners are tried in the order of the plan, for a write those last that were found much slower. A write goes
-//! to the next owner only when the one before said, or proved, that nothing was applied: forwarding never
-//! doubles a write. A forwarded request is never forwarded again.
-//!
-//! When no owner could be asked at all and the request is sloppy, the next healthy nodes on the ring are
-//! tried in the same way, to coordinate as stand-ins; this node, if it is one of them, does it itself.
-//!
-//! An owner may be none any more, by a document that this node or that owner has not heard of yet. Where all
-//! refuse, the newer document is waited for and they are asked again: no client is told of it while time is left.
-//!
-//! A node that left owns nothing: it hands over whatever clients still ask of it, until it stops.
-//!
-//! Those in this node's data center come first. A local level means the data center of the node that the
-//! client asked, so a request at one never leaves it.
+//! A write goes to the next owner only if the previous one certainly did not apply it. If no owner is reachable and the quorum
+//! is sloppy, fallback nodes are tried. A request at a local consistency level stays in this data center.
 
-use std::collections::VecDeque;
-use std::pin::pin;
 use std::rc::Rc;
+use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::stream::{FuturesUnordered, StreamExt};
+use bytes::Bytes;
 use kvasir_core::id::NodeId;
-use kvasir_core::quorum::{Level, Tally};
-use tokio::time::{Instant, timeout_at};
+use kvasir_core::quorum::Level;
+use tokio::time::{Instant, sleep};
 
 use super::error::RequestError;
-use super::hedge::{Metrics, PATIENCE};
+use super::inbox::{Inbox, Response};
+use super::metrics::Metrics;
+use super::outbox::{Envelope, Message};
 use super::plan::Plan;
-use super::request::KeyRequest;
+use super::request::{KeyOutcome, KeyRequest};
 use super::wire::{Answer, Order};
-use super::worker::{AGAIN, Coordinate};
-use crate::peer::{Refusal, Reply, Request};
+use super::worker::{RETRY_PAUSE, Worker};
+use crate::peer::{Operation, Refusal, Reply, encode};
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Retry {
-    /// Reads: whatever went wrong, ask the next.
-    Always,
-    /// Writes: only when nothing was applied for sure.
-    NotApplied,
+/// The result of forwarding.
+#[expect(clippy::large_enum_variant, reason = "the large variant is the usual one")]
+pub(super) enum Forwarded {
+    Done(KeyOutcome),
+    /// This node is the next fallback node.
+    ToSelf,
+    /// Nothing was applied, and the document of this epoch names other owners.
+    Replan(u64),
 }
 
-impl Coordinate {
-    /// Has a node coordinate; how long it takes, or is silent, tells to whom writes are handed next.
-    async fn hand_over(
-        &self,
-        plan: &Plan,
-        node: NodeId,
-        (order, stand_in): (&Order, bool),
-        deadline: Instant,
-    ) -> Result<Answer, Refusal> {
-        let order = postcard::to_allocvec(order)
-            .map_err(|e| Refusal::Malformed(format!("cannot encode the request: {e}")))?;
-        let request = match stand_in {
-            true => Request::CoordinateAsStandIn(order.into()),
-            false => Request::Coordinate(order.into()),
-        };
-        let asked = Instant::now();
-        let mut call = pin!(self.call(plan, node, request, deadline));
-        let reply = match timeout_at(asked + PATIENCE, &mut call).await {
-            Ok(reply) => reply,
-            Err(_) => {
-                self.learned.note_task(node, asked.elapsed());
-                call.await
-            }
-        };
-        self.learned.note_task(node, asked.elapsed());
-        match reply? {
-            Reply::Coordinated(bytes) => postcard::from_bytes(&bytes)
-                .map_err(|e| Refusal::Unknown(format!("cannot decode the response: {e}"))),
-            other => Err(Refusal::Unknown(format!("unexpected response {}", other.name()))),
+struct Forward {
+    request: Bytes,
+    as_fallback: bool,
+}
+
+impl Message for Forward {
+    type Response = Bytes;
+
+    fn operation(&self, early: Duration) -> Operation {
+        let early_ms = early.as_millis().try_into().unwrap_or(u32::MAX);
+        Operation::Coordinate {
+            request: self.request.clone(),
+            as_fallback: self.as_fallback,
+            early_ms,
         }
     }
-}
 
-/// What a request that is handed over asks for, as far as it decides to whom.
-struct Asked {
-    level: Level,
-    /// Of the replicas as they are known here; empty.
-    tally: Tally,
-    sloppy: bool,
-}
+    fn complete(sent: Envelope<Self>, _: &Worker, node: NodeId, reply: Result<Reply, Refusal>) {
+        let answer = reply.and_then(|reply| match reply {
+            Reply::Coordinated(answer) => Ok(answer),
+            other => Err(other.unexpected()),
+        });
+        sent.responder.respond(node, answer);
+    }
 
-impl Asked {
-    fn of(request: &KeyRequest, plan: &Plan) -> Result<Self, RequestError> {
-        let (is_write, settings) = (request.is_write(), &plan.settings);
-        let level = request.level().unwrap_or(if is_write { settings.w } else { settings.r });
-        let tally = if is_write { plan.tally(level)? } else { plan.read_tally(level)? };
-        Ok(Self { level, tally, sloppy: plan.sloppy(request.sloppy()) })
+    fn bytes(&self) -> usize {
+        self.request.len()
     }
 }
 
-/// Whom to try, in order, and whether as a stand-in.
-fn targets(this: &Coordinate, plan: &Plan, asked: &Asked, retry: Retry) -> Vec<(NodeId, bool)> {
-    let mut owners = this.learned.order_of_coordinators(plan, retry == Retry::NotApplied);
-    // An owner that hands a write over has no room for it; nor is it stored around the others.
-    let owns = plan.owns();
-    owners.retain(|node| !owns || *node != plan.view.me);
-    owners.sort_by_cached_key(|node| plan.is_far(*node));
-    let bench = (asked.sloppy && !owns).then(|| plan.bench().coordinators(&plan.view.datacenter));
-    let owners = owners.into_iter().map(|node| (node, false));
-    let all = owners.chain(bench.into_iter().flatten().map(|node| (node, true)));
-    all.filter(|(node, _)| !asked.level.is_local() || !plan.is_far(*node)).collect()
-}
-
-/// Who coordinates.
-pub(super) enum Done {
-    /// Another node, which answered.
-    There(Answer),
-    /// This node, by this plan: as a stand-in, or because it came to own the key meanwhile.
-    Here(Rc<Plan>),
-}
-
-/// What came of asking one node after the other.
-enum Tried {
-    Done(Done),
-    /// Nobody coordinated, and nothing was applied.
-    Nobody {
-        error: RequestError,
-        /// The newest epoch by whose document somebody owns nothing of the key.
-        epoch: Option<u64>,
-    },
-}
-
-/// Has somebody coordinate. Where nobody does, and somebody refused by another document than the one of the
-/// plan, all are asked again once both sides know the newer one.
-pub(super) async fn any(
-    this: &Coordinate,
+/// Tries one coordinator after the other.
+pub(super) async fn forward(
+    worker: &Worker,
     plan: &Rc<Plan>,
     request: &KeyRequest,
-) -> Result<Done, RequestError> {
-    let (order, asked) = (&Order::from(request), &Asked::of(request, plan)?);
-    let deadline = request.deadline();
-    let retry = if request.is_write() { Retry::NotApplied } else { Retry::Always };
-    if !request.is_write() {
-        this.learned.begin();
-    }
-    Metrics::count(&this.learned.figures.forwarded);
-    let mut plan = plan.clone();
-    loop {
-        let (error, told) = match each(this, &plan, (order, asked), deadline, retry).await? {
-            Tried::Done(done) => return Ok(done),
-            Tried::Nobody { error, epoch } => (error, epoch),
-        };
-        let again = Instant::now() + AGAIN;
-        let Some(epoch) = told.max(this.overtaken(&plan)).filter(|_| again < deadline) else {
-            return Err(error);
-        };
-        tracing::debug!(epoch, %error, "no coordinator accepted the request under its cluster document; retrying");
-        match epoch > plan.view.epoch() {
-            true => this.hears_of(epoch, deadline).await?,
-            false => tokio::time::sleep_until(again).await,
-        }
-        plan = Rc::new(Plan::for_client(this.views.load(), &plan.bucket, &plan.key)?);
-        if plan.owns() {
-            return Ok(Done::Here(plan));
-        }
-    }
-}
-
-/// What was found out while asking.
-struct Trial<'a> {
-    asked: &'a Asked,
-    deadline: Instant,
-    retry: Retry,
-    failures: Vec<Refusal>,
-    /// The newest epoch by whose document somebody owns nothing of the key.
-    epoch: Option<u64>,
-    last: RequestError,
-    /// An owner that was reached, whatever it said, leaves no room for stand-ins: what it refused, for want of
-    /// room or time, must not be stored around it.
-    met_owner: bool,
-}
-
-impl<'a> Trial<'a> {
-    fn new(asked: &'a Asked, deadline: Instant, retry: Retry) -> Self {
-        let last = RequestError::too_few(&asked.tally, false);
-        Self { asked, deadline, retry, failures: Vec::new(), epoch: None, last, met_owner: false }
-    }
-
-    /// What came of one; nothing if another one is to be asked.
-    fn judge(
-        &mut self,
-        (node, stand_in): (NodeId, bool),
-        said: Result<Answer, Refusal>,
-    ) -> Option<Result<Done, RequestError>> {
-        let read = self.retry == Retry::Always;
-        match said {
-            Ok(Answer::Error(error)) => {
-                let error = RequestError::from(error);
-                if !(error.is_elsewhere() || read && error.is_short()) {
-                    return Some(Err(error));
-                }
-                self.met_owner |= !stand_in;
-                if let RequestError::Moved { epoch } = error {
-                    self.epoch = self.epoch.max(Some(epoch));
-                }
-                self.last = error;
-            }
-            Ok(answer) => return Some(Ok(Done::There(answer))),
-            Err(Refusal::Unknown(reason)) if !read => {
-                tracing::debug!(%node, reason, "the outcome of a forwarded write is unknown");
-                return Some(Err(self.unknown()));
-            }
-            Err(failure) => {
-                tracing::debug!(%node, ?failure, "forwarding failed, trying the next node");
-                self.met_owner |= matches!(failure, Refusal::DiskFull | Refusal::Overloaded { .. });
-                if let Refusal::NotOwner { epoch } = failure {
-                    self.epoch = self.epoch.max(Some(epoch));
-                }
-                self.failures.push(failure);
-            }
-        }
-        None
-    }
-
-    /// A write was handed over, and what became of it is not known.
-    fn unknown(&self) -> RequestError {
-        let tally = &self.asked.tally;
-        if Instant::now() >= self.deadline {
-            return RequestError::late(tally, true);
-        }
-        RequestError::too_few(tally, true)
-    }
-
-    fn nobody(self, owners: usize) -> Tried {
-        let all = self.failures.len() >= owners;
-        let error =
-            RequestError::shared(&self.failures, false).filter(|_| all).unwrap_or(self.last);
-        Tried::Nobody { error, epoch: self.epoch }
-    }
-}
-
-/// Asks one node after the other, by one plan. A read whose owner is silent for long is handed to the next one
-/// beside it, within the budget of such reads, and the first good answer counts; a write that was sent is not
-/// sent again.
-async fn each(
-    this: &Coordinate,
-    plan: &Rc<Plan>,
-    (order, asked): (&Order, &Asked),
-    deadline: Instant,
-    retry: Retry,
-) -> Result<Tried, RequestError> {
-    let mut left: VecDeque<(NodeId, bool)> = targets(this, plan, asked, retry).into();
-    let owners = left.iter().filter(|(_, stand_in)| !stand_in).count();
-    let (mut trial, mut waiting) = (Trial::new(asked, deadline, retry), FuturesUnordered::new());
-    loop {
+) -> Result<Forwarded, RequestError> {
+    let (writes, deadline) = (request.is_write(), request.deadline());
+    let level = request.level().unwrap_or(if writes { plan.settings.w } else { plan.settings.r });
+    let tally = if writes { plan.write_tally(level)? } else { plan.read_tally(level)? };
+    let encoded = Bytes::from(encode(&Order::from(request)));
+    Metrics::count(&worker.metrics.forwarded);
+    let (mut refusals, mut last_error, mut newer) = (Vec::new(), None, None);
+    // What an owner refused because it is full or overloaded must not be stored around it.
+    let mut may_fall_back = request.sloppy().unwrap_or(plan.settings.sloppy) && !plan.owns();
+    for (node, as_fallback) in coordinators(worker, plan, level) {
         let now = Instant::now();
-        if now >= deadline && !(left.is_empty() && waiting.is_empty()) {
-            // A write whose coordinator did not answer yet may be stored.
-            return Err(RequestError::late(
-                &trial.asked.tally,
-                retry == Retry::NotApplied && !waiting.is_empty(),
-            ));
+        if as_fallback && !may_fall_back {
+            break;
+        } else if now >= deadline {
+            return Err(RequestError::late(&tally, false));
+        } else if node == plan.view.me {
+            return Ok(Forwarded::ToSelf);
         }
-        // A read leaves time for those that are left.
-        let until = match retry {
-            Retry::Always => now + (deadline - now) / left.len().max(1) as u32,
-            Retry::NotApplied => deadline,
-        };
-        match left.pop_front().filter(|(_, stand_in)| !stand_in || !trial.met_owner) {
-            Some((node, _)) if node == plan.view.me => {
-                return Ok(Tried::Done(Done::Here(plan.clone())));
+        // A read leaves time for another attempt.
+        let inbox = Inbox::new(if writes { deadline } else { now + (deadline - now) / 2 });
+        worker.send(
+            plan,
+            node,
+            Forward { request: encoded.clone(), as_fallback },
+            inbox.responder(),
+        );
+        match decode(inbox.next(deadline).await).map(Answer::outcome) {
+            Ok(Err(error)) if error.is_elsewhere() || (!writes && error.is_short()) => {
+                may_fall_back &= as_fallback;
+                if let RequestError::Moved { epoch } = error {
+                    newer = newer.max(Some(epoch));
+                }
+                last_error = Some(error);
             }
-            Some(target) => {
-                let call = this.hand_over(plan, target.0, (order, target.1), until);
-                waiting.push(call.map(move |said| (target, said)));
+            Ok(outcome) => return outcome.map(Forwarded::Done),
+            Err(Refusal::Unknown(_)) if writes && Instant::now() >= deadline => {
+                return Err(RequestError::late(&tally, true));
             }
-            None if waiting.is_empty() => return Ok(trial.nobody(owners)),
-            None => left.clear(),
-        }
-        let more = retry == Retry::Always && matches!(left.front(), Some((_, false)));
-        let mut said = None;
-        if more {
-            said = timeout_at(until.min(now + PATIENCE), waiting.next()).await.ok();
-            if said.is_none() && this.learned.may_hedge() {
-                continue;
+            Err(Refusal::Unknown(_)) if writes => return Err(RequestError::too_few(&tally, true)),
+            Err(why) => {
+                may_fall_back &= !matches!(why, Refusal::DiskFull | Refusal::Overloaded { .. });
+                if let Refusal::NotOwner { epoch } = why {
+                    newer = newer.max(Some(epoch));
+                }
+                refusals.push(why);
             }
-        }
-        let said = match said {
-            Some(said) => said,
-            None => timeout_at(until, waiting.next()).await.ok().flatten(),
-        };
-        let done = said.and_then(|(target, said)| trial.judge(target, said));
-        if let Some(done) = done.transpose()? {
-            return Ok(Tried::Done(done));
         }
     }
+    let newer = newer.max(worker.check(plan).err().map(|other| other.epoch));
+    let Some(epoch) = newer.filter(|_| Instant::now() + RETRY_PAUSE < deadline) else {
+        let error = last_error.or_else(|| RequestError::shared(&refusals, false));
+        return Err(error.unwrap_or_else(|| RequestError::too_few(&tally, false)));
+    };
+    if epoch <= plan.view.epoch() {
+        // It is the owner that lacks the newest document.
+        Box::pin(sleep(RETRY_PAUSE)).await;
+    }
+    Ok(Forwarded::Replan(epoch))
+}
+
+/// The other owners, then the fallback nodes; each with whether it is one.
+fn coordinators<'a>(
+    worker: &Worker,
+    plan: &'a Plan,
+    level: Level,
+) -> impl Iterator<Item = (NodeId, bool)> + 'a {
+    let owners = worker.latencies.coordinators(plan).into_iter().map(|node| (node, false));
+    let fallbacks = std::iter::once_with(|| plan.fallbacks().coordinators(&plan.view.datacenter));
+    let all = owners.chain(fallbacks.flatten().map(|node| (node, true)));
+    all.filter(move |(node, _)| !level.is_local() || !plan.is_remote(*node))
+}
+
+fn decode(response: Option<(NodeId, Response<Bytes>)>) -> Result<Answer, Refusal> {
+    let Some((_, Response::Done(answer))) = response else {
+        return Err(Refusal::Unknown("no response before the deadline".to_string()));
+    };
+    postcard::from_bytes(&answer?)
+        .map_err(|error| Refusal::Unknown(format!("cannot decode the response: {error}")))
 }

@@ -30,11 +30,11 @@ use kvasir_core::ring::{Document, Mode, Partition};
 use kvasir_core::version::SiblingSet;
 use tokio::time::Instant;
 
-use super::error::{RequestError, needs_0_4};
+use super::error::RequestError;
 use super::plan::Plan;
 use super::request::{ListPage, ListRequest, ListedKey, Showing};
-use super::sweep::{Found, Sweep};
-use super::worker::Coordinate;
+use super::scan::{Found, Scanner};
+use super::worker::Worker;
 use crate::replica::View;
 
 /// Bytes of values after which a page ends.
@@ -49,13 +49,10 @@ const READS: usize = 16;
 /// # Errors
 /// See [`RequestError`]; nothing was changed. What was found before a later partition failed is a page
 /// of its own.
-pub async fn list(this: &Coordinate, request: &ListRequest) -> Result<ListPage, RequestError> {
-    let view = this.views.load();
-    if let Some(older) = view.before_0_4().filter(|_| request.bucket.is_empty()) {
-        return Err(RequestError::NotServing { reason: needs_0_4(older) });
-    }
+pub async fn list(worker: &Worker, request: &ListRequest) -> Result<ListPage, RequestError> {
+    let view = worker.views.load();
     let from = start(&view, request)?;
-    let mut gathering = Gathering::new(this, request, &view, from)?;
+    let mut gathering = Gathering::new(worker, request, &view, from)?;
     let half = Instant::now() + request.deadline.saturating_duration_since(Instant::now()) / 2;
     while let Some(at) = gathering.at.clone() {
         if gathering.is_full() || (gathering.moved && Instant::now() >= half) {
@@ -98,9 +95,9 @@ fn start(view: &View, request: &ListRequest) -> Result<Place, RequestError> {
 
 /// A page under way.
 struct Gathering<'a> {
-    this: &'a Coordinate,
+    worker: &'a Worker,
     request: &'a ListRequest,
-    sweep: Sweep<'a>,
+    scanner: Scanner<'a>,
     /// Where the next round begins; none at the end of the ring.
     at: Option<Place>,
     /// Whether it is further than where the page began.
@@ -117,7 +114,7 @@ struct Gathering<'a> {
 
 impl<'a> Gathering<'a> {
     fn new(
-        this: &'a Coordinate,
+        worker: &'a Worker,
         request: &'a ListRequest,
         view: &View,
         from: Place,
@@ -129,9 +126,9 @@ impl<'a> Gathering<'a> {
         let level = request.r.unwrap_or(settings.r);
         let sloppy = request.sloppy.unwrap_or(settings.sloppy);
         Ok(Self {
-            this,
+            worker,
             request,
-            sweep: Sweep { this, request, level, sloppy },
+            scanner: Scanner { worker, request, level, sloppy },
             at: Some(from),
             moved: false,
             ahead: 1,
@@ -140,7 +137,7 @@ impl<'a> Gathering<'a> {
             agreed: replicas,
             replicas,
             standins: 0,
-            now_ms: this.replica.now_ms(),
+            now_ms: worker.replica.now_ms(),
         })
     }
 
@@ -150,11 +147,11 @@ impl<'a> Gathering<'a> {
 
     /// Looks at the next partitions, and takes what they hold in their order.
     async fn round(&mut self, at: &Place) -> Result<(), RequestError> {
-        let (rows, sweep) = (self.request.limit - self.keys.len(), self.sweep);
+        let (rows, scanner) = (self.request.limit - self.keys.len(), self.scanner);
         let partitions: Vec<_> =
             (0..self.ahead).map_while(|number| self.partition(at, number)).collect();
         let pieces = partitions.into_iter().map(|(plan, from)| async move {
-            let piece = sweep.piece(plan?, &from, rows).await;
+            let piece = scanner.piece(plan?, &from, rows).await;
             piece.map(|(plan, found)| (from, plan, found))
         });
         let pieces = join_all(pieces).await;
@@ -178,7 +175,7 @@ impl<'a> Gathering<'a> {
 
     /// The plan of the partition `number` places behind that of `at`, and where to begin in it.
     fn partition(&self, at: &Place, number: usize) -> Option<(Result<Plan, RequestError>, Place)> {
-        let view = self.this.views.load();
+        let view = self.worker.views.load();
         let bits = view.formed.as_ref().map_or(0, |f| f.ring.document().partition_bits);
         let first = Partition::of(at.hash, bits);
         let index = first.index.checked_add(number as u32)?;
@@ -187,7 +184,7 @@ impl<'a> Gathering<'a> {
             return None;
         }
         let from = if number == 0 { at.clone() } else { Place::at_hash(partition.range().0) };
-        Some((Plan::of_partition(view, &self.request.bucket, partition), from))
+        Some((self.worker.plan_partition(view, &self.request.bucket, partition), from))
     }
 
     /// Takes the keys that are there, until the page is full, and notes where to go on.
@@ -196,18 +193,18 @@ impl<'a> Gathering<'a> {
         self.standins = self.standins.max(standins);
         self.agreed = self.agreed.min(answered);
         let (now_ms, end) = (self.now_ms, self.request.part.range().1);
-        let document = plan.formed().ring.document();
+        let document = plan.formed.ring.document();
         let shown = |key: Listed| {
             let (bucket, name, _) = plan.named(&key.at.key).filter(|_| key.at.hash <= end)?;
             let showing = showing(document, &bucket);
             let is_there = !showing.view(&key.shape, now_ms).groups.is_empty();
             is_there.then_some((key, (bucket, name, showing)))
         };
-        let (sweep, values) = (self.sweep, self.request.values);
+        let (scanner, values) = (self.scanner, self.request.values);
         let filled = keys.into_iter().filter_map(shown).map(|(key, named)| {
             let own = sets.remove(&key.at).unwrap_or_default();
             async move {
-                let set = if values { Some(sweep.value(&key, &own).await?) } else { None };
+                let set = if values { Some(scanner.value(&key, &own).await?) } else { None };
                 Ok::<_, RequestError>((key, named, set))
             }
         });

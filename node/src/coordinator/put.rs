@@ -5,17 +5,17 @@ use std::rc::Rc;
 use kvasir_core::ring::Mode;
 use kvasir_core::version::{Life, Payload, Stamp, collection};
 
-use super::error::{RequestError, needs_0_3};
-use super::over;
+use super::error::RequestError;
+use super::overwrite;
 use super::plan::Plan;
 use super::request::{GetOutcome, PutOutcome, PutRequest};
-use super::worker::Coordinate;
-use super::write::Asked;
+use super::worker::Worker;
 use crate::planted::Bug;
+use crate::replica::local::set_of;
 use crate::replica::{Order, Writes};
 
 /// What a request writes: its value, or the hash or set that a read showed as one.
-fn writes(this: &Coordinate, plan: &Plan, request: &PutRequest) -> Result<Writes, RequestError> {
+fn writes(worker: &Worker, plan: &Plan, request: &PutRequest) -> Result<Writes, RequestError> {
     let life = request.life.or(plan.settings.ttl.map(|s| Life::Lasts(s.saturating_mul(1_000))));
     let life = life.filter(|life| *life != Life::UNLIMITED);
     let (bytes, content_type) = (request.value.clone(), request.content_type.clone());
@@ -24,61 +24,58 @@ fn writes(this: &Coordinate, plan: &Plan, request: &PutRequest) -> Result<Writes
     }
     let refused = |reason: String| RequestError::BadValue { reason };
     if plan.settings.mode != Mode::Redis {
-        let bucket = String::from_utf8_lossy(&plan.bucket);
+        let bucket = String::from_utf8_lossy(&request.bucket);
         return Err(refused(format!(
             "a hash or a set requires a bucket in `redis` mode, and `{bucket}` has another mode. \
              try: kvasir bucket set redis-0 --sloppy true"
         )));
     }
-    if let Some(older) = plan.view.older() {
-        return Err(refused(needs_0_3("a hash or a set", older)));
-    }
-    let ends_ms = life.map(|life| life.end_ms(Stamp::from_millis(this.replica.key_now_ms())));
+    let ends_ms = life.map(|life| life.end_ms(Stamp::from_millis(worker.replica.key_now_ms())));
     let leaves = collection::read(&bytes, ends_ms).map_err(|error| refused(error.to_string()))?;
     Ok(Writes::Change { leaves, counts: Vec::new(), above: Stamp::default() })
 }
 
 /// Stores one value with this node as the coordinator, be it an owner or a stand-in.
 pub(super) async fn put(
-    this: &Coordinate,
+    worker: &Worker,
     plan: &Rc<Plan>,
     request: &PutRequest,
 ) -> Result<PutOutcome, RequestError> {
-    let level = request.w.unwrap_or(plan.settings.w);
-    let order = Order {
+    let options =
+        plan.write_options(request.w, request.sloppy, request.durability, request.deadline);
+    let mut order = Order {
         context: plan.context(request.token.as_deref())?,
-        writes: writes(this, plan, request)?,
+        writes: writes(worker, plan, request)?,
         over: plan.last_write_wins().then_some(Stamp::default()),
     };
-    let durability = plan.durability(request.durability);
+
     let mut context = order.context.clone();
     plan.token_fits(&context)?;
-    let (sloppy, deadline) = (plan.sloppy(request.sloppy), request.deadline);
-    let asked = Asked { level, sloppy, durability, deadline };
-    let written = over::write(this, plan, order, asked).await?;
-    context.insert(written.dot);
-    if !written.equals.is_empty() {
+    let written = overwrite::write(worker, plan, &mut order, options).await?;
+    let (acks, minted) = (written.acks(options.durability), written.minted);
+    context.insert(minted.dot);
+    if !minted.equals.is_empty() {
         let mut whole = context.clone();
-        written.equals.iter().for_each(|dot| whole.insert(*dot));
+        minted.equals.iter().for_each(|dot| whole.insert(*dot));
         // The write is done: a token that has no room for these names is given without them.
         if plan.token(&whole).is_ok() {
             context = whole;
         }
     }
-    if this.planted.is(Bug::CoordinatorToken) {
-        context.join(written.set().context());
+    if worker.planted.is(Bug::CoordinatorToken) {
+        context.join(set_of(&minted.record).context());
     }
     let returned = request.return_set.then(|| {
-        let set = written.set();
+        let set = set_of(&minted.record);
         GetOutcome {
             // The write is done: a set whose token is too long is shown without one.
             token: plan.token(set.context()).ok(),
             set,
             showing: plan.showing(),
-            agreed: written.acks.count(),
-            replicas: plan.seats().len() as u32,
-            now_ms: this.replica.now_ms(),
+            agreed: acks.count(),
+            replicas: plan.replicas(),
+            now_ms: worker.replica.now_ms(),
         }
     });
-    Ok(PutOutcome { token: plan.token(&context)?, acks: written.acks, returned })
+    Ok(PutOutcome { token: plan.token(&context)?, acks, returned })
 }

@@ -67,7 +67,7 @@ pub struct PutRequest {
     pub durability: Option<Durability>,
     /// Whether [`PutOutcome::returned`] is wanted.
     pub return_set: bool,
-    /// The same write was sent before and may be stored (`coordinator/repeated.rs`).
+    /// The same write was sent before and may be stored (`coordinator/retried_put.rs`).
     pub repeats: bool,
     /// When the client stops waiting.
     pub deadline: Instant,
@@ -105,7 +105,7 @@ pub struct UpdateRequest {
     /// The key, 1 to 4,096 bytes.
     pub key: Bytes,
     /// What to do, in order.
-    pub steps: Vec<Step>,
+    pub steps: Few<Step>,
     /// When the client stops waiting.
     pub deadline: Instant,
 }
@@ -212,7 +212,7 @@ pub enum KeyOutcome {
     Put(PutOutcome),
     Delete(DeleteOutcome),
     /// Steps on the key: what each of them found and did.
-    Update(Vec<Told>),
+    Update(Few<Told>),
 }
 
 impl KeyRequest {
@@ -353,17 +353,13 @@ pub trait Coordinator {
         &self,
         request: DeleteRequest,
     ) -> LocalBoxFuture<'_, Result<DeleteOutcome, RequestError>>;
-    /// A member of the cluster that cannot read numbers, hashes and sets yet.
-    fn older(&self) -> Option<NodeId> {
-        None
-    }
-    /// Tells what steps that only look find, from the first one on, for as long as this node can say it by itself and
-    /// without waiting, and `tell` wants more. The rest is for [`Self::keys`].
-    fn look_at_once(
+    /// Runs read-only steps in order, for as long as the local replica satisfies the consistency level, the key is in memory, and
+    /// `tell` returns true. The rest is for [`Self::keys`].
+    fn read_cached(
         &self,
         _bucket: &Bytes,
         _steps: &mut dyn Iterator<Item = &(Bytes, Step)>,
-        _deadline: Instant,
+
         _tell: &mut dyn FnMut(Told) -> bool,
     ) {
     }

@@ -1,95 +1,109 @@
-//! Who coordinates a request: this node where it owns the key and has room, else another owner.
+//! Chooses the coordinator. A read is coordinated where it arrives. A write needs an owner, because its dot continues the
+//! counter in that owner's record.
 
 use std::rc::Rc;
 
 use tokio::time::Instant;
 
 use super::error::RequestError;
-use super::forward::{self, Done};
+use super::forward::{Forwarded, forward};
 use super::plan::Plan;
+use super::read::{Read, read};
 use super::request::{GetOutcome, GetRequest, KeyOutcome, KeyRequest};
-use super::worker::Coordinate;
-use super::{delete, get, put, update};
+use super::worker::Worker;
+use super::{delete, put, update};
 
-/// Reads one key.
-///
-/// # Errors
-/// See [`RequestError`].
-pub(super) async fn get(
-    this: &Coordinate,
-    request: GetRequest,
-) -> Result<GetOutcome, RequestError> {
-    match run(this, KeyRequest::Get(request)).await? {
+/// Plans and runs a read.
+pub(super) async fn get(worker: &Worker, get: GetRequest) -> Result<GetOutcome, RequestError> {
+    match request(worker, &KeyRequest::Get(get)).await? {
         KeyOutcome::Get(outcome) => Ok(outcome),
         _ => Err(RequestError::mismatch(false)),
     }
 }
 
-/// Has a request coordinated.
-///
-/// # Errors
-/// See [`RequestError`]; its `may_be_stored` tells unknown from not applied.
-pub(super) async fn run(
-    this: &Coordinate,
-    request: KeyRequest,
+/// Plans and runs a request.
+pub(super) async fn request(
+    worker: &Worker,
+    request: &KeyRequest,
 ) -> Result<KeyOutcome, RequestError> {
     let (bucket, key) = request.place();
+    run(worker, Rc::new(worker.plan(bucket, key)?), request).await
+}
+
+/// Runs a request here or on another node.
+pub(super) async fn run(
+    worker: &Worker,
+    mut plan: Rc<Plan>,
+    request: &KeyRequest,
+) -> Result<KeyOutcome, RequestError> {
     loop {
-        let plan = Rc::new(Plan::for_client(this.views.load(), bucket, key)?);
-        let own = if plan.owns() { Some(by(this, &plan, &request).await) } else { None };
-        let done = match own {
-            // Another owner may have the room that this one lacks.
-            Some(done) if !matches!(done, Err(RequestError::DiskFull { may_be_stored: false })) => {
-                done
+        if plan.owns() || plan.as_fallback || !(request.is_write() || plan.view.left) {
+            match coordinate(worker, &plan, request).await {
+                // Another owner may have room.
+                Err(RequestError::DiskFull { may_be_stored: false }) if plan.owns() => {}
+                Err(RequestError::Moved { .. }) if Instant::now() < request.deadline() => {
+                    plan = Rc::new(worker.plan(plan.key.bucket(), plan.key.key())?);
+                    continue;
+                }
+                done => return done,
             }
-            // Larger than the other, which then need not be as large.
-            _ => Box::pin(elsewhere(this, &plan, &request)).await,
+        }
+        let epoch = match forward(worker, &plan, request).await? {
+            Forwarded::Done(outcome) => return Ok(outcome),
+            Forwarded::ToSelf => {
+                Rc::make_mut(&mut plan).as_fallback = true;
+                continue;
+            }
+            Forwarded::Replan(epoch) => epoch,
         };
-        match done {
-            // Nothing was applied: whoever owns the key by now coordinates.
-            Err(RequestError::Moved { .. }) if Instant::now() < request.deadline() => {}
-            done => return done,
-        }
+        plan = worker.replan(&plan, epoch, request.deadline()).await?;
     }
 }
 
-async fn elsewhere(
-    this: &Coordinate,
+/// Each kind is boxed, so that a request does not carry the state of the largest.
+async fn coordinate(
+    worker: &Worker,
     plan: &Rc<Plan>,
     request: &KeyRequest,
 ) -> Result<KeyOutcome, RequestError> {
-    match forward::any(this, plan, request).await? {
-        Done::There(answer) => answer.outcome(),
-        Done::Here(plan) => by(this, &plan, request).await,
-    }
+    Ok(match request {
+        KeyRequest::Get(get) => {
+            let Read { set, agreed } =
+                Box::pin(read(worker, plan, plan.read_options(get.r, get.sloppy, get.deadline)))
+                    .await?;
+            let token = (!set.is_empty()).then(|| plan.token(set.context())).transpose()?;
+            let (showing, replicas, now_ms) =
+                (plan.showing(), plan.replicas(), plan.now_ms(&worker.replica));
+            KeyOutcome::Get(GetOutcome { set, showing, token, agreed, replicas, now_ms })
+        }
+        KeyRequest::Put(put) => KeyOutcome::Put(Box::pin(put::put(worker, plan, put)).await?),
+        KeyRequest::Delete(delete) => {
+            KeyOutcome::Delete(Box::pin(delete::delete(worker, plan, delete)).await?)
+        }
+        KeyRequest::Update(update) => {
+            KeyOutcome::Update(Box::pin(update::update(worker, plan, update)).await?)
+        }
+    })
 }
 
-/// Coordinates on this node, be it an owner or a stand-in.
-async fn by(
-    this: &Coordinate,
-    plan: &Rc<Plan>,
-    request: &KeyRequest,
-) -> Result<KeyOutcome, RequestError> {
-    match request {
-        KeyRequest::Get(request) => get::get(this, plan, request).await.map(KeyOutcome::Get),
-        KeyRequest::Put(request) => put::put(this, plan, request).await.map(KeyOutcome::Put),
-        KeyRequest::Delete(request) => {
-            Box::pin(delete::delete(this, plan, request)).await.map(KeyOutcome::Delete)
-        }
-        KeyRequest::Update(request) => {
-            Box::pin(update::update(this, plan, request)).await.map(KeyOutcome::Update)
-        }
-    }
-}
-
-impl Coordinate {
-    /// Coordinates on this node a request that another handed over, though it may own nothing of the key.
+impl Worker {
+    /// Coordinates a request that another node forwarded. It is never forwarded again.
     ///
     /// # Errors
     /// See [`RequestError`].
-    pub async fn here(&self, request: &KeyRequest) -> Result<KeyOutcome, RequestError> {
+    pub async fn coordinate_forwarded(
+        &self,
+        request: &KeyRequest,
+        as_fallback: bool,
+    ) -> Result<KeyOutcome, RequestError> {
         let (bucket, key) = request.place();
-        let plan = Rc::new(Plan::new(self.views.load(), bucket, key)?);
-        by(self, &plan, request).await
+        let mut plan = self.plan(bucket, key)?;
+        let sloppy = request.sloppy().unwrap_or(plan.settings.sloppy);
+        plan.as_fallback =
+            as_fallback && sloppy && !plan.view.left && plan.owner(plan.view.me).is_none();
+        if !plan.owns() && !plan.as_fallback {
+            return Err(RequestError::Moved { epoch: plan.view.epoch() });
+        }
+        coordinate(self, &Rc::new(plan), request).await
     }
 }

@@ -9,8 +9,7 @@ use kvasir_core::merkle::{self, Node};
 use kvasir_core::ring::Partition;
 use tokio::time::Instant;
 
-use super::plan::Plan;
-use super::worker::Coordinate;
+use super::worker::Worker;
 use crate::peer::{Reply, Request};
 
 /// Partitions of which one part may consist: a larger one is read as quickly as it is asked for.
@@ -19,11 +18,9 @@ const PARTITIONS_MAX: u32 = 256;
 const AT_ONCE: usize = 16;
 
 /// The text for a part; none where it is not to be had by the deadline.
-pub async fn state(this: &Coordinate, part: Node, deadline: Instant) -> Option<String> {
-    let view = this.views.load();
-    if view.before_0_4().is_some() {
-        return None;
-    }
+pub async fn state(worker: &Worker, part: Node, deadline: Instant) -> Option<String> {
+    let view = worker.views.load();
+
     let document = view.formed.as_ref()?.ring.document();
     let k = document.partition_bits;
     let (first, last) = part.range();
@@ -31,7 +28,7 @@ pub async fn state(this: &Coordinate, part: Node, deadline: Instant) -> Option<S
     if last - first >= PARTITIONS_MAX {
         return None;
     }
-    let sums = (first..=last).map(|index| sum(this, part, Partition { k, index }, deadline));
+    let sums = (first..=last).map(|index| sum(worker, part, Partition { k, index }, deadline));
     let sums =
         stream::iter(sums.map(|sum| async { sum.await.ok_or(()) })).buffer_unordered(AT_ONCE);
     let sum = sums.try_fold(0, |all, one| async move { Ok(all ^ one) }).await.ok()?;
@@ -40,25 +37,20 @@ pub async fn state(this: &Coordinate, part: Node, deadline: Instant) -> Option<S
 }
 
 /// What most owners of a partition say of the part of it that is asked for.
-async fn sum(
-    this: &Coordinate,
-    part: Node,
-    partition: Partition,
-    deadline: Instant,
-) -> Option<u64> {
-    let plan = Plan::of_partition(this.views.load(), &Default::default(), partition).ok()?;
+async fn sum(worker: &Worker, part: Node, partition: Partition, deadline: Instant) -> Option<u64> {
+    let plan = worker.plan_partition(worker.views.load(), b"", partition).ok()?;
     let node = if part.depth > partition.k { part } else { Node::of(partition) };
-    let asked = plan.readers().iter().map(|owner| async {
+    let asked = plan.readers().map(|owner| async {
         if owner.node == plan.view.me {
-            let sum = this.replica.trees().sum(node)?;
-            return this.enter(&plan).ok().map(|_| sum);
+            let sum = worker.replica.trees().sum(node)?;
+            return worker.check(&plan).ok().map(|()| sum);
         }
-        match this.call(&plan, owner.node, Request::Sum(node), deadline).await {
+        match worker.call(&plan, owner.node, Request::Sum(node), deadline).await {
             Ok(Reply::Sum(sum)) => sum,
             _ => None,
         }
     });
     let said: Vec<u64> = join_all(asked).await.into_iter().flatten().collect();
     let same = |sum: &&u64| said.iter().filter(|other| *other == *sum).count();
-    said.iter().find(|sum| 2 * same(sum) > plan.seats().len()).copied()
+    said.iter().find(|sum| 2 * same(sum) > plan.replicas() as usize).copied()
 }

@@ -7,36 +7,38 @@ use kvasir_core::version::{
 };
 
 use super::error::RequestError;
+use super::overwrite;
 use super::plan::Plan;
+use super::read::read;
 use super::request::{Few, UpdateRequest};
-use super::worker::Coordinate;
-use super::write::Asked;
-use super::{get, over};
+use super::worker::Worker;
 use crate::replica::{Order, Writes};
 
 /// Runs the steps with this node as the coordinator.
 pub(super) async fn update(
-    this: &Coordinate,
+    worker: &Worker,
     plan: &Rc<Plan>,
     request: &UpdateRequest,
-) -> Result<Vec<Told>, RequestError> {
-    let (level, sloppy) = (plan.settings.w, plan.settings.sloppy);
-    let (durability, deadline) = (plan.settings.durability, request.deadline);
-    plan.tally(level)?;
-    let read = match are_blind(&request.steps) {
-        true => None,
-        false => Some(get::merged(this, plan, level.quorum(), sloppy, deadline).await?.set),
+) -> Result<Few<Told>, RequestError> {
+    let options = plan.write_options(None, None, None, request.deadline);
+    let (told, mut order) = {
+        let before = match are_blind(&request.steps) {
+            true => None,
+            false => {
+                plan.write_tally(options.level)?;
+                Some(read(worker, plan, options.quorum()).await?.set)
+            }
+        };
+        run(&request.steps, before.as_ref(), worker.replica.key_now_ms(), plan.settings.ttl)
     };
-    let now_ms = this.replica.key_now_ms();
-    let (told, order) = run(&request.steps, read.as_ref(), now_ms, plan.settings.ttl);
-    if let Some(order) = order {
-        over::write(this, plan, order, Asked { level, sloppy, durability, deadline }).await?;
+    if let Some(order) = &mut order {
+        overwrite::write(worker, plan, order, options).await?;
     }
-    Ok(told.into_vec())
+    Ok(told)
 }
 
 /// Whether steps do the same whatever the key holds: the first gives it a value and a life, and shows nothing.
-pub(super) fn are_blind(steps: &[Step]) -> bool {
+fn are_blind(steps: &[Step]) -> bool {
     matches!(
         steps.first(),
         Some(Step {

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use kvasir_core::id::NodeId;
 use kvasir_core::quorum::{Level, LevelError, Shortage};
-use kvasir_core::version::{Kind, Life, SiblingSet, Step, Told, Wrong};
+use kvasir_core::version::{Kind, Life, SiblingSet, Step, Told};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -18,8 +18,8 @@ use super::request::{
 /// What a node that owns nothing of a key asks of one that does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
-    bucket: Bytes,
-    key: Bytes,
+    pub bucket: Bytes,
+    pub key: Bytes,
     token: Option<String>,
     level: Option<String>,
     sloppy: Option<bool>,
@@ -51,7 +51,7 @@ impl From<&KeyRequest> for Order {
             }
             KeyRequest::Delete(delete) => (delete.token.clone(), delete.durability, What::Delete),
             KeyRequest::Update(update) => {
-                (None, None, What::Update { steps: update.steps.clone() })
+                (None, None, What::Update { steps: update.steps.to_vec() })
             }
         };
         Self {
@@ -67,16 +67,6 @@ impl From<&KeyRequest> for Order {
 }
 
 impl Order {
-    /// The bucket asked about.
-    pub fn bucket(&self) -> &[u8] {
-        &self.bucket
-    }
-
-    /// The key asked about.
-    pub fn key(&self) -> &[u8] {
-        &self.key
-    }
-
     /// The client request in it.
     ///
     /// # Errors
@@ -116,9 +106,13 @@ impl Order {
                 durability,
                 deadline,
             }),
-            What::Update { steps } => {
-                KeyRequest::Update(UpdateRequest { caller, bucket, key, steps, deadline })
-            }
+            What::Update { steps } => KeyRequest::Update(UpdateRequest {
+                caller,
+                bucket,
+                key,
+                steps: steps.into(),
+                deadline,
+            }),
         })
     }
 }
@@ -131,9 +125,9 @@ pub enum Answer {
     Put(Stored),
     Delete(Stored),
     Error(Failed),
-    /// To steps.
+    /// To steps on a string. Only protocol 1 sends it.
     Update(Vec<PlainTold>),
-    /// To steps, where a node before 0.3 could not tell it.
+    /// To steps.
     Parts(Vec<Told>),
 }
 
@@ -145,18 +139,6 @@ pub struct PlainTold {
     ends_ms: Option<u64>,
     done: bool,
     length: u64,
-}
-
-impl PlainTold {
-    fn of(told: &Told) -> Option<Self> {
-        let Told { present, ends_ms, done, length, .. } = *told;
-        let value = told.value.clone();
-        let plain = Self { present, value, ends_ms, done, length };
-        // That a value would be too long is told by not being done.
-        let whole =
-            Told { wrong: told.wrong.filter(|wrong| *wrong != Wrong::Length), ..told.clone() };
-        (Told::from(plain.clone()) == whole).then_some(plain)
-    }
 }
 
 impl From<PlainTold> for Told {
@@ -345,10 +327,7 @@ impl From<Result<KeyOutcome, RequestError>> for Answer {
             Ok(KeyOutcome::Get(get)) => Self::Get(found(get)),
             Ok(KeyOutcome::Put(put)) => Self::Put(stored(put.token, put.acks, put.returned)),
             Ok(KeyOutcome::Delete(delete)) => Self::Delete(stored(delete.token, delete.acks, None)),
-            Ok(KeyOutcome::Update(told)) => {
-                let plain = told.iter().map(PlainTold::of).collect();
-                Option::map_or(plain, Self::Parts(told), Self::Update)
-            }
+            Ok(KeyOutcome::Update(told)) => Self::Parts(told.into_vec()),
             Err(error) => Self::Error(error.into()),
         }
     }
@@ -376,7 +355,7 @@ impl Answer {
                 KeyOutcome::Delete(DeleteOutcome { token, acks })
             }
             Self::Update(told) => KeyOutcome::Update(told.into_iter().map(Told::from).collect()),
-            Self::Parts(told) => KeyOutcome::Update(told),
+            Self::Parts(told) => KeyOutcome::Update(told.into()),
             Self::Error(error) => return Err(error.into()),
         })
     }
@@ -456,20 +435,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_told_of_a_string_is_written_as_versions_before_0_3_read_it() {
-        let value = Some(Bytes::from("v"));
-        let text =
-            |kind| Told { present: true, value: value.clone(), length: 1, kind, ..Told::default() };
-        let answer = |told: Told| Answer::from(Ok(KeyOutcome::Update(vec![told])));
-        let plain = answer(text(Some(Kind::Text)));
-        // The variant, one told: present, a value of one byte, no end, not done, length 1.
-        assert_eq!(postcard::to_allocvec(&plain).unwrap(), [4, 1, 1, 1, 1, b'v', 0, 0, 1]);
-        let too_long = Told { wrong: Some(Wrong::Length), ..text(Some(Kind::Text)) };
-        assert_eq!(answer(too_long), plain);
-        let all = [text(Some(Kind::Text)), text(Some(Kind::Hash)), Told::default()];
-        for told in all {
-            let outcome = answer(told.clone()).outcome();
-            assert_eq!(outcome, Ok(KeyOutcome::Update(vec![told])));
-        }
+    fn the_short_result_that_protocol_1_sends_for_a_string_is_understood() {
+        // The variant, one result: present, a value of one byte, no expiry, not done, length 1.
+        let answer: Answer = postcard::from_bytes(&[4, 1, 1, 1, 1, b'v', 0, 0, 1]).unwrap();
+        let (value, kind) = (Some(Bytes::from("v")), Some(Kind::Text));
+        let told = Told { present: true, value, length: 1, kind, ..Told::default() };
+        assert_eq!(answer.outcome(), Ok(KeyOutcome::Update([told].into())));
     }
 }

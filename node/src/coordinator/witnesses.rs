@@ -4,27 +4,36 @@
 //! reports nothing. So the write also waits for a read quorum, or it could be acknowledged below an earlier value.
 
 use kvasir_core::id::NodeId;
-use kvasir_core::quorum::{Level, Progress, Tally};
+use kvasir_core::quorum::{Progress, Tally};
 
 use super::error::{RequestError, reached};
-use super::plan::Plan;
+use super::plan::{Options, Plan};
+use super::quorum::Stop;
 use crate::replica::View;
 
 /// The read quorum of a write. The default needs nobody.
 #[derive(Default)]
 pub(super) struct Witnesses {
-    readers: Option<Tally>,
+    readers: Option<Box<Tally>>,
     sloppy: bool,
 }
 
 impl Witnesses {
     /// Needs nobody where every quorum that stores the write includes a replica of each earlier one anyway.
-    pub fn new(plan: &Plan, level: Level, sloppy: bool) -> Self {
-        let rebuilds = plan.owners().iter().any(|owner| plan.is_rebuilding(owner.node));
-        let needed = rebuilds && plan.tally(level).is_ok_and(|tally| tally.is_quorum());
-        let readers = needed.then(|| plan.read_tally(level.quorum()).ok()).flatten();
+    pub fn new(plan: &Plan, options: Options, stored: &Tally) -> Self {
+        if !(stored.is_quorum() && plan.owners.iter().any(|owner| owner.rebuilding)) {
+            return Self::default();
+        }
         // Of two replicas there is no read quorum now, and a write quorum is both.
-        Self { readers: readers.filter(|tally| tally.progress() != Progress::Failed), sloppy }
+        let readers = plan
+            .read_tally(options.level.quorum())
+            .ok()
+            .filter(|tally| tally.progress() != Progress::Failed);
+        let mut witnesses = Self { readers: readers.map(Box::new), sloppy: options.sloppy };
+        for reader in plan.readers().filter(|reader| stored.has_acked(reader.node)) {
+            witnesses.answered(reader.node, true);
+        }
+        witnesses
     }
 
     /// A node stored the write, or will not.
@@ -37,7 +46,7 @@ impl Witnesses {
 
     /// A sloppy write does not wait for readers that are suspected.
     pub fn give_up_suspects(&mut self, view: &View) {
-        let silent = self.readers.as_ref().filter(|_| self.sloppy).map(Tally::outstanding);
+        let silent = self.readers.as_deref().filter(|_| self.sloppy).map(Tally::outstanding);
         for node in silent.into_iter().flatten().filter(|node| view.rank(*node) > 0) {
             self.answered(node, false);
         }
@@ -52,8 +61,13 @@ impl Witnesses {
         outcome.or_else(|error| if self.sloppy { Ok(true) } else { Err(error) })
     }
 
-    /// The count that a write which ran out of time was waiting for.
-    pub fn awaited<'a>(&'a self, stored: &'a Tally) -> &'a Tally {
-        self.readers.as_ref().filter(|_| stored.progress() == Progress::Done).unwrap_or(stored)
+    /// A write that has its acknowledgements and runs out of time reports the count that it was waiting for.
+    pub fn explain(&self, stop: Stop, stored: &Tally) -> Stop {
+        match (stop, &self.readers) {
+            (Stop::Failed(_), Some(readers)) if stored.progress() == Progress::Done => {
+                Stop::Failed(RequestError::late(readers, true))
+            }
+            (stop, _) => stop,
+        }
     }
 }

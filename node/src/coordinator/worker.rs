@@ -1,109 +1,143 @@
-//! What the requests of one worker work with, and what each of them does with it: judges by which version of the
-//! entry a copy is worked on, waits for a newer document, calls another node.
+//! The state that the requests of one worker thread share, and how they plan with it.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kvasir_core::id::NodeId;
+use kvasir_core::ring::Partition;
+use kvasir_storage::TableKey;
 use tokio::time::Instant;
 
 use super::error::RequestError;
-use super::hedge::{Learned, Metrics};
+use super::latency::Latencies;
+use super::metrics::Metrics;
+use super::placement::Placement;
 use super::plan::Plan;
-use super::turn::Turn;
-use crate::peer::{Answer, CallError, Peers, Refusal, Reply, Request};
+use crate::batcher::Batcher;
+use crate::peer::{Answer, Peers, Refusal, Reply, Request};
 use crate::planted::{Bug, Planted};
-use crate::replica::{Pass, Replica, StandIns, Views};
+use crate::replica::view::OtherVersion;
+use crate::replica::{Pass, Replica, StandIns, View, Views};
 
-/// Before a node that is behind is asked again.
-pub(super) const AGAIN: Duration = Duration::from_millis(20);
+/// Before a node with an outdated cluster document is asked again.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// Bounds the cache of placements in a very large ring.
+const PLACEMENTS_MAX: usize = 4_096;
 
 /// The coordinator of one worker thread.
 #[derive(Clone)]
-pub struct Coordinate {
-    /// The local side.
+pub struct Worker {
+    /// The local replica.
     pub replica: Arc<Replica>,
-    /// Document and member list.
+    /// Cluster document and member list.
     pub views: Arc<Views>,
-    /// What is kept for others.
+    /// The hint store.
     pub standins: Arc<StandIns>,
     /// This worker's connections.
     pub peers: Rc<Peers>,
-    /// How fast the others are.
-    pub learned: Rc<Learned>,
-    /// Has the document of an epoch fetched from a node that showed to know it; returns at once.
+    /// Starts fetching the document of an epoch from a node that has it.
     pub fetch: Rc<dyn Fn(NodeId, u64)>,
-    /// What waits for others of the same turn.
-    pub turn: Rc<Turn>,
-    /// A mistake made on purpose; none but in tests.
+    /// Shared by all workers.
+    pub metrics: Arc<Metrics>,
+    pub latencies: Rc<Latencies>,
+    /// Collects the messages for each peer.
+    pub batcher: Rc<Batcher>,
+    /// By partition index, all of one view.
+    pub placements: Rc<RefCell<BTreeMap<u32, Rc<Placement>>>>,
+    /// A bug planted by a test.
     pub planted: Planted,
 }
 
-impl Coordinate {
-    /// Leaves a hint for an owner to which a write did not get through.
-    pub(super) fn missed(&self, plan: &Plan, node: NodeId, why: &Refusal) {
-        // An owner with a full disk comes back to it once it has room.
-        let missed = !why.is_considered() || *why == Refusal::DiskFull;
-        if missed && plan.owns() && !self.planted.leaves_it_to_trees() {
-            self.standins.hint(node, &plan.table_key);
+/// A node that has left the cluster still forwards requests.
+fn serves_clients(view: &View) -> Result<(), RequestError> {
+    match &view.retired {
+        Some(reason) if view.formed.is_some() && !view.left => {
+            Err(RequestError::NotServing { reason: reason.clone() })
         }
+        _ => Ok(()),
+    }
+}
+
+impl Worker {
+    /// Plans a key under the current view.
+    pub(super) fn plan(&self, bucket: &[u8], key: &[u8]) -> Result<Plan, RequestError> {
+        self.views.peek(|view| {
+            let ring = &view.formed.as_ref().ok_or(RequestError::NotFormed)?.ring;
+            let (hash, partition) = ring.locate(bucket, key);
+            Ok(Plan::new(self.placement(view, partition)?, TableKey::new(hash, bucket, key)))
+        })
     }
 
-    /// Counts a frame that takes a write to another data center.
-    pub(super) fn count_crossing(&self, plan: &Plan, node: NodeId) {
-        if plan.is_far(node) && plan.view.reachable(node).is_some() {
-            Metrics::count(&self.learned.figures.crossings);
+    /// Plans a request for a whole partition. The plan's key is empty.
+    pub(super) fn plan_partition(
+        &self,
+        view: Arc<View>,
+        bucket: &[u8],
+        partition: Partition,
+    ) -> Result<Plan, RequestError> {
+        Ok(Plan::new(
+            self.placement(&view, partition)?,
+            TableKey::new(partition.range().0, bucket, b""),
+        ))
+    }
+
+    fn placement(
+        &self,
+        view: &Arc<View>,
+        partition: Partition,
+    ) -> Result<Rc<Placement>, RequestError> {
+        let mut cache = self.placements.borrow_mut();
+        if let Some(cached) =
+            cache.get(&partition.index).filter(|cached| Arc::ptr_eq(&cached.view, view))
+        {
+            return Ok(cached.clone());
         }
+        serves_clients(view)?;
+        let placement = Rc::new(Placement::new(view.clone(), partition)?);
+        if let Some(old) = cache.values().next().filter(|old| !Arc::ptr_eq(&old.view, view)) {
+            if old.view.epoch() != view.epoch() {
+                self.latencies
+                    .retain(&placement.formed.ring.document().members.keys().copied().collect());
+            }
+            cache.clear();
+        }
+        if cache.len() < PLACEMENTS_MAX {
+            cache.insert(partition.index, placement.clone());
+        }
+        Ok(placement)
     }
 
-    /// Leave to work on this node's own copy under the version that was planned with.
-    ///
-    /// # Errors
-    /// [`Refusal::StaleEntry`].
-    pub(super) fn enter(&self, plan: &Plan) -> Result<Pass, Refusal> {
-        let route = plan.route;
-        let entered = self.views.enter(route.partition, route.version, route.entry_hash);
-        entered.map_err(|other| Refusal::stale(other.epoch))
-    }
-
-    /// The epoch of the document in force here, if by it the entry is another than that of the plan.
-    pub(super) fn overtaken(&self, plan: &Plan) -> Option<u64> {
-        let route = plan.route;
-        self.views.overtook(route.partition, route.version, route.entry_hash)
-    }
-
-    /// The plan once the document of an epoch is known here: for a request that met a newer version.
-    ///
-    /// # Errors
-    /// As [`Plan::new`]; or the document did not come in time.
-    pub(super) async fn newer(
+    /// Plans the same key again, once the document of `epoch` has arrived.
+    pub(super) async fn replan(
         &self,
         plan: &Plan,
         epoch: u64,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Rc<Plan>, RequestError> {
-        self.hears_of(epoch, until).await?;
-        Ok(Rc::new(plan.anew(self.views.load())?))
-    }
-
-    /// Waits for the document of an epoch that somebody refused by.
-    ///
-    /// # Errors
-    /// It did not come in time.
-    pub(super) async fn hears_of(&self, epoch: u64, until: Instant) -> Result<(), RequestError> {
-        // The refusal is news to this node, and whoever sent it was asked for the document at once.
-        if !self.views.reach(epoch, until).await {
+        // Boxed, like every rare wait: a future is as large as the largest one it may await.
+        if !Box::pin(self.views.reach(epoch, deadline)).await {
             let reason = "a newer cluster document did not arrive in time".to_string();
             return Err(RequestError::NotServing { reason });
         }
-        Ok(())
+        let new = self.plan(plan.key.bucket(), plan.key.key())?;
+        let as_fallback = plan.as_fallback && new.owner(new.view.me).is_none() && !new.view.left;
+        Ok(Rc::new(Plan { as_fallback, ..new }))
     }
 
-    /// One call to another node. One that has not heard of the newest
-    /// document yet, though it waited for it a little, is asked again: it applied nothing, and in a partition
-    /// that moves nobody may be left to be counted in its place. One that knows a newer document is asked for
-    /// it.
+    /// A pass to change the local replica under the plan's version of the partition entry.
+    pub(super) fn enter(&self, plan: &Plan) -> Result<Pass, OtherVersion> {
+        self.views.enter(plan.route.partition, plan.route.version, plan.route.entry_hash)
+    }
+
+    /// What was read from the local replica counts if that version is still current afterwards.
+    pub(super) fn check(&self, plan: &Plan) -> Result<(), OtherVersion> {
+        self.views.peek(|view| view.is_open(plan.route))
+    }
+
+    /// A request about a whole partition. Requests about keys go through the outbox.
     pub(super) async fn call(
         &self,
         plan: &Plan,
@@ -111,55 +145,50 @@ impl Coordinate {
         request: Request,
         deadline: Instant,
     ) -> Result<Reply, Refusal> {
-        let Some(address) = plan.view.reachable(node) else {
-            return Err(Refusal::NotServing("the node is down".to_string()));
-        };
-        let head = (Some(plan.route), plan.stamp);
-        let answer = loop {
-            let asked = self.peers.call_stamped(node, address, head, &request, deadline).await;
-            let known = plan.view.epoch();
-            let behind = |answer: &Answer| match answer.reply {
-                Reply::Refused(Refusal::BehindSender { .. }) => true,
-                Reply::Refused(Refusal::StaleEntry { epoch, .. }) => epoch < known,
-                _ => false,
-            };
-            if !asked.as_ref().is_ok_and(behind) || Instant::now() + AGAIN >= deadline {
-                break asked;
+        let address = plan.view.reachable(node).ok_or_else(down)?;
+        loop {
+            let head = (Some(plan.route), plan.generation);
+            let answer = self.peers.call_stamped(node, address, head, &request, deadline).await?;
+            if !should_retry(plan, &answer.reply, deadline) {
+                return self.receive(node, answer);
             }
-            tokio::time::sleep(AGAIN).await;
-        };
-        self.told(node, answer)
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
     }
 
-    /// What a node answered. One that refused since it knows a newer document is asked for that.
-    pub(super) fn told(
-        &self,
-        node: NodeId,
-        answer: Result<Answer, CallError>,
-    ) -> Result<Reply, Refusal> {
-        match answer.map(|answer| self.in_time(answer)) {
-            Ok(Reply::Refused(why)) => {
+    /// Turns a refusal, or data that was read too long ago, into an error. A newer document that the peer mentions is fetched.
+    pub(super) fn receive(&self, node: NodeId, answer: Answer) -> Result<Reply, Refusal> {
+        let own = self.replica.generation();
+        match answer.reply {
+            Reply::Refused(why) => {
                 tracing::debug!(%node, %why, "refused");
-                if let Refusal::StaleEntry { epoch, .. } | Refusal::NotOwner { epoch } = &why
-                    && *epoch > self.views.load().epoch()
+                if let Refusal::StaleEntry { epoch, .. } | Refusal::NotOwner { epoch } = why
+                    && epoch > self.views.load().epoch()
                 {
-                    (self.fetch)(node, *epoch);
+                    (self.fetch)(node, epoch);
                 }
                 Err(why)
             }
-            Ok(reply) => Ok(reply),
-            Err(error) if error.not_applied() => Err(Refusal::NotServing(error.to_string())),
-            Err(error) => Err(Refusal::Unknown(error.to_string())),
+            Reply::Set(_) | Reply::Digest(_)
+                if !own.takes(answer.generation) && !self.planted.is(Bug::TakeLate) =>
+            {
+                Err(Refusal::OldGeneration { generation: own.now() })
+            }
+            reply => Ok(reply),
         }
     }
+}
 
-    /// The reply, unless it carries what was read too long ago.
-    fn in_time(&self, Answer { reply, generation }: Answer) -> Reply {
-        let own = self.replica.generation();
-        let carries = matches!(reply, Reply::Set(_) | Reply::Digest(_) | Reply::Digests(_));
-        match carries && !own.takes(generation) && !self.planted.is(Bug::TakeLate) {
-            true => Reply::Refused(Refusal::OldGeneration { generation: own.now() }),
-            false => reply,
-        }
-    }
+pub(super) fn down() -> Refusal {
+    Refusal::NotServing("the node is down".to_string())
+}
+
+/// A node that lacks the plan's document has applied nothing, and in a moving partition no other may be able to take its place.
+pub(super) fn should_retry(plan: &Plan, reply: &Reply, deadline: Instant) -> bool {
+    let behind = match reply {
+        Reply::Refused(Refusal::BehindSender { .. }) => true,
+        Reply::Refused(Refusal::StaleEntry { epoch, .. }) => *epoch < plan.view.epoch(),
+        _ => false,
+    };
+    behind && Instant::now() + RETRY_PAUSE < deadline
 }

@@ -1,45 +1,115 @@
-//! Request batching: several keys of one bucket in one frame, so a pipeline costs a replica about
-//! as much as one request.
+//! Batches: the operations on single keys that a worker sends to one peer at the same time.
 //!
-//! Both nodes must use the same cluster document, so that no key needs to name its partition entry.
-//! Otherwise the receiver refuses the whole frame and the keys are requested one by one.
+//! Each item names its partition entry and gets a reply of its own, so one item that is refused does not affect the others. Nor
+//! does a slow one: the response may come in several parts, in any order.
 
 use bytes::Bytes;
+use kvasir_core::id::NodeId;
 use kvasir_core::limits::{BUCKET_MAX_BYTES, KEY_MAX_BYTES};
-use serde::{Deserialize, Serialize};
+use kvasir_core::ring::Durability;
+use kvasir_core::ring::check::MAX_REPLICATION;
+use kvasir_storage::TableKey;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::body::{BodyError, bounded};
+use super::frame::Route;
 
 /// Most keys of a frame.
-pub const MANY_MAX: usize = 1024;
+pub const BATCH_KEYS_MAX: usize = 1024;
+/// Payload at which a batch, or a part of its response, is full.
+pub const BATCH_BYTES: usize = 1 << 20;
+/// Most owners that a write is relayed to: both of each slot of a data center.
+pub const RELAY_MAX: usize = 2 * MAX_REPLICATION as usize;
 
-/// Keys of one bucket, each with what is to be done with it.
+/// One operation on one key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Item {
+    /// The receiver checks the hash in it.
+    #[serde(serialize_with = "write_key", deserialize_with = "read_key")]
+    pub key: TableKey,
+    pub route: Route,
+    pub operation: Operation,
+}
+
+/// What to do with a key. The order of variants is the format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Operation {
+    /// Return the sibling set.
+    Read,
+    /// Return its digest; without a lookup if the offer's leaf is also the receiver's.
+    ReadDigest(Option<Offer>),
+    /// Return the sibling set of the fallback replica.
+    ReadFallback,
+    /// Merge into the record.
+    Write(Delta),
+    /// Merge into the fallback replica.
+    WriteFallback(Delta),
+    /// Merge into the record, and pass on to `others` in the same data center. With `soon`, respond at a local majority.
+    Relay { delta: Delta, others: Vec<NodeId>, soon: bool },
+    /// Hinted handoff: merge this sibling set durably.
+    Handoff(Bytes),
+    /// Coordinate a client's request, whose deadline is `early_ms` before that of the frame.
+    Coordinate { request: Bytes, as_fallback: bool, early_ms: u32 },
+}
+
+/// A change to replicate.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Delta {
+    /// An encoded sibling set.
+    pub set: Bytes,
+    /// What the acknowledgement promises.
+    pub durability: Durability,
+}
+
+/// What the coordinator's own replica holds under a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Offer {
+    /// The Merkle tree leaf of the key at the time of the read.
+    pub leaf: u64,
+    /// Of the sibling set.
+    pub digest: [u8; 16],
+}
+
+/// A batch of protocol 1: keys of one bucket, none of them moving, all served under one cluster document or not at all.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Many<T> {
-    /// Hash of the cluster document by which the sender chose the receiver.
+    /// Hash of the sender's cluster document.
     pub document: [u8; 32],
-    /// The bucket, 1 to 255 bytes.
     pub bucket: Bytes,
-    /// Keys of 1 to 4,096 bytes, at most [`MANY_MAX`].
     pub keys: Vec<(Bytes, T)>,
 }
 
-/// What the owner that asks holds under a key, and the leaf of its Merkle tree at that time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Offer {
-    /// Of the key and its neighbours.
-    pub leaf: u64,
-    /// Of the set, by the keyed hash.
-    pub digest: [u8; 16],
+impl Operation {
+    /// Whether it changes nothing.
+    pub fn only_reads(&self) -> bool {
+        matches!(self, Self::Read | Self::ReadDigest(_) | Self::ReadFallback)
+    }
 }
 
 impl<T> Many<T> {
     pub(super) fn check(&self) -> Result<(), BodyError> {
         bounded("bucket", &self.bucket, BUCKET_MAX_BYTES)?;
-        if self.keys.len() > MANY_MAX {
-            let bytes = self.keys.len();
-            return Err(BodyError::OutOfBounds { what: "keys", bytes, limit: MANY_MAX });
-        }
+        bounded("keys", &self.keys, BATCH_KEYS_MAX)?;
         self.keys.iter().try_for_each(|(key, _)| bounded("key", key, KEY_MAX_BYTES))
     }
+}
+
+pub(super) fn check(items: &[Item]) -> Result<(), BodyError> {
+    bounded("keys", items, BATCH_KEYS_MAX)?;
+    for Item { key, operation, .. } in items {
+        bounded("bucket", key.bucket(), BUCKET_MAX_BYTES)?;
+        bounded("key", key.key(), KEY_MAX_BYTES)?;
+        if let Operation::Relay { others, .. } = operation {
+            bounded("owners", others, RELAY_MAX)?;
+        }
+    }
+    Ok(())
+}
+
+fn write_key<S: Serializer>(key: &TableKey, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(key.as_bytes())
+}
+
+fn read_key<'de, D: Deserializer<'de>>(deserializer: D) -> Result<TableKey, D::Error> {
+    TableKey::from_encoded(Bytes::deserialize(deserializer)?).map_err(de::Error::custom)
 }

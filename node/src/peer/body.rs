@@ -1,6 +1,5 @@
 //! Bodies of frames: how plain messages become bytes, and what is wrong with bytes that are none.
 
-use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 /// A body is not what its frame says it is. The connection may go on: framing is intact.
@@ -23,7 +22,7 @@ pub enum BodyError {
     },
 }
 
-pub(super) fn bounded(what: &'static str, bytes: &Bytes, limit: usize) -> Result<(), BodyError> {
+pub(super) fn bounded<T>(what: &'static str, bytes: &[T], limit: usize) -> Result<(), BodyError> {
     if bytes.is_empty() || bytes.len() > limit {
         return Err(BodyError::OutOfBounds { what, bytes: bytes.len(), limit });
     }
@@ -31,7 +30,7 @@ pub(super) fn bounded(what: &'static str, bytes: &Bytes, limit: usize) -> Result
 }
 
 /// Encodes any plain message.
-pub(super) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
+pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     let length = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
     let bytes = length.and_then(|length| postcard::to_io(value, Vec::with_capacity(length)));
     bytes.expect("plain data of known lengths always encodes into a vector")

@@ -90,7 +90,7 @@ impl Class {
 
 /// The entry of the cluster document's table by which a request was routed: a node that knows a
 /// newer one refuses.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub struct Route {
     /// The partition of the key.
     pub partition: Partition,

@@ -21,10 +21,10 @@ use serde::{Deserialize, Serialize};
 use super::body::{decode, encode};
 use super::frame::{self, Class, Frame, FrameKind, Header};
 
-/// Lowest protocol version spoken.
+/// The oldest peer protocol supported: that of release 0.6.
 pub const PROTOCOL_MIN: u8 = 1;
-/// Highest protocol version spoken.
-pub const PROTOCOL_MAX: u8 = 1;
+/// The peer protocol of this release. 2 added batches.
+pub const PROTOCOL_MAX: u8 = 2;
 /// Longest hello or goodbye body that is read.
 pub const HELLO_MAX_BYTES: usize = 1024;
 
@@ -79,6 +79,9 @@ impl Hello {
         if low > high {
             return Err(Goodbye::Protocol { min: self.protocol_min, max: self.protocol_max });
         }
+        if other.predates_0_6() {
+            return Err(Goodbye::TooOld { version: other.version.clone() });
+        }
         if other.node.is_nil() {
             return Err(Goodbye::Garbage);
         }
@@ -89,6 +92,12 @@ impl Hello {
             return Err(Goodbye::OtherCluster { cluster: self.cluster });
         }
         Ok(high)
+    }
+
+    /// Those releases also announce protocol 1, but lack some of its requests.
+    fn predates_0_6(&self) -> bool {
+        let mut numbers = self.version.split('.').map(|part| part.parse::<u32>().unwrap_or(0));
+        self.protocol_max == 1 && (numbers.next(), numbers.next()) < (Some(0), Some(6))
     }
 
     /// Whether both belong to a cluster, and not to the same one.
@@ -163,6 +172,11 @@ pub enum Goodbye {
     /// A later start of the same node id is alive: a volume was copied. Data is taken from that one alone.
     #[error("another process with the same node id is running: a volume was cloned")]
     Twin,
+    /// Sent as [`Goodbye::Protocol`], which such a peer can decode.
+    #[error(
+        "the peer runs version {version:?}, which is too old for this node: upgrade to 0.6 first"
+    )]
+    TooOld { version: String },
 }
 
 impl Goodbye {
@@ -184,7 +198,7 @@ impl Goodbye {
     pub fn number(&self) -> usize {
         match self {
             Self::OtherCluster { .. } => 0,
-            Self::Protocol { .. } => 1,
+            Self::Protocol { .. } | Self::TooOld { .. } => 1,
             Self::OwnId => 2,
             Self::Yourself => 3,
             Self::Garbage => 4,
@@ -208,6 +222,9 @@ impl Goodbye {
 
     /// The frame that carries it.
     pub fn frame(&self, class: Class) -> bytes::Bytes {
+        if let Self::TooOld { .. } = self {
+            return Self::Protocol { min: PROTOCOL_MAX, max: PROTOCOL_MAX }.frame(class);
+        }
         frame::encode(&Header::plain(FrameKind::Goodbye, class), &encode(self))
             .expect("a goodbye is far below the longest frame")
     }

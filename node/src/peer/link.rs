@@ -3,7 +3,7 @@
 //!
 //! A task works on a link while there is something to do: it connects, exchanges hellos, then reads
 //! and writes until the connection ends. It is gone between connections; the next call starts it.
-//! Invariant: a waiting call is told exactly once, and is told "not sent" only when its parcel never
+//! Invariant: a waiting call is told once (a batch: once per part), and is told "not sent" only when its parcel never
 //! left the queue.
 
 use std::cell::{Cell, RefCell};
@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use kvasir_core::id::{ClusterId, NodeId};
 use tokio::io::{AsyncWriteExt, split};
-use tokio::sync::oneshot;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::frame::{Class, Frame, FrameKind};
-use super::handshake::{Goodbye, HELLO_MAX_BYTES, Hello, Me};
+use super::handshake::{Goodbye, HELLO_MAX_BYTES, Hello, Me, PROTOCOL_MAX};
 use super::message::Reply;
 use super::outbox::{Outbox, Wire};
 use super::reader::{FrameReader, ReadEnd};
@@ -59,7 +59,7 @@ pub struct Answer {
 struct Waiter {
     sent: bool,
     bytes: usize,
-    answer: oneshot::Sender<Result<Answer, CallError>>,
+    answer: mpsc::UnboundedSender<Result<Answer, CallError>>,
 }
 
 /// A time in which calls fail at once.
@@ -117,6 +117,8 @@ pub(super) struct Link {
     ended: tokio::sync::Notify,
     closed: Cell<bool>,
     retired: Cell<bool>,
+    /// Agreed in the last handshake; the newest before the first.
+    pub protocol: Cell<u8>,
 }
 
 /// Why a connection ended, for whoever waits on it.
@@ -140,6 +142,7 @@ impl Link {
             ended: tokio::sync::Notify::new(),
             closed: Cell::new(false),
             retired: Cell::new(false),
+            protocol: Cell::new(PROTOCOL_MAX),
         }
     }
 
@@ -365,7 +368,7 @@ impl Link {
             Err(end) => return Err(not_sent(&end.to_string())),
         };
         let judged = Hello::parse(&frame).map_err(Refuse::Heard).and_then(|hello| {
-            mine.judge(&hello).map_err(Refuse::Said)?;
+            self.protocol.set(mine.judge(&hello).map_err(Refuse::Said)?);
             match self.key.node {
                 Some(wanted) if wanted != hello.node => Err(Refuse::Said(Goodbye::OtherNode)),
                 _ => Ok(hello),
@@ -431,15 +434,20 @@ impl Link {
 
     /// Answers one waiting call. A reply that nobody waits for is late or doubled: ignored.
     fn reply(&self, shared: &Shared, frame: &Frame) {
-        let waiter = self.state.borrow_mut().remove(frame.header.request_id, &self.stats);
-        let Some(waiter) = waiter else { return };
+        let (id, mut state) = (frame.header.request_id, self.state.borrow_mut());
+        let Some(waiter) = state.waiters.get(&id) else { return };
         let generation = frame.header.generation;
         let answer = Reply::decode(&frame.body).map(|reply| Answer { reply, generation });
         let answer = answer.map_err(|error| {
             add(&shared.stats.bad_bodies, 1);
             CallError::Unknown(format!("cannot decode the response: {error}"))
         });
+        // The caller of a batch stops waiting by itself, once it has all parts.
+        let is_last = !matches!(answer, Ok(Answer { reply: Reply::Part(_), .. }));
         let _ = waiter.answer.send(answer);
+        if is_last {
+            state.remove(id, &self.stats);
+        }
     }
 
     /// The writer took a request off the queue.
@@ -485,7 +493,7 @@ impl End {
 pub(super) struct Waiting {
     link: Rc<Link>,
     request_id: u64,
-    answer: Option<oneshot::Receiver<Result<Answer, CallError>>>,
+    answer: Option<mpsc::UnboundedReceiver<Result<Answer, CallError>>>,
 }
 
 impl Waiting {
@@ -493,7 +501,7 @@ impl Waiting {
     /// false) waits for nothing.
     pub fn new(link: &Rc<Link>, request_id: u64, bytes: usize, wants_answer: bool) -> Self {
         let answer = wants_answer.then(|| {
-            let (sender, receiver) = oneshot::channel();
+            let (sender, receiver) = mpsc::unbounded_channel();
             let waiter = Waiter { sent: false, bytes, answer: sender };
             link.state.borrow_mut().insert(request_id, waiter, &link.stats);
             receiver
@@ -505,7 +513,7 @@ impl Waiting {
     pub async fn outcome(&mut self) -> Result<Answer, CallError> {
         let gone = || CallError::Unknown("the connection's task ended".to_string());
         match &mut self.answer {
-            Some(answer) => answer.await.unwrap_or_else(|_| Err(gone())),
+            Some(answer) => answer.recv().await.unwrap_or_else(|| Err(gone())),
             None => Err(gone()),
         }
     }

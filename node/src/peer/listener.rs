@@ -21,11 +21,13 @@ use tokio::io::{AsyncWriteExt, WriteHalf, split};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::batch::{BATCH_BYTES, Item};
 use super::dedup::Repeats;
 use super::frame::{BODY_MAX_BYTES, Class, Frame, FrameKind, Header, Route};
 use super::handshake::{Goodbye, HELLO_MAX_BYTES, Hello, Me};
 use super::message::{Refusal, Reply, Request};
 use super::outbox::{Outbox, Parcel, Wire};
+use super::parts::{self, Replies};
 use super::reader::{FrameReader, ReadEnd};
 use super::stats::{PeerStats, add};
 use crate::backpressure::{Permit, Pressure, Share};
@@ -100,6 +102,9 @@ pub trait PeerHandler {
     /// dropped. The future is dropped at the deadline: a write must then be whole or absent.
     fn handle(&self, from: NodeId, request: Request, head: Incoming) -> LocalBoxFuture<'_, Reply>;
 
+    /// Answers each item of a batch, under the same rules.
+    fn handle_batch(&self, from: NodeId, items: Vec<Item>, head: Incoming) -> Replies<'_>;
+
     /// Whether an answer only tells what was read, where the request does not show that nothing was changed
     /// ([`Request::only_reads`]).
     fn only_tells(&self, _reply: &Reply) -> bool {
@@ -127,6 +132,8 @@ pub trait PeerHandler {
 struct Shared {
     net: Rc<dyn Net>,
     me: Me,
+    /// The newest protocol that this node announces.
+    protocol: u8,
     handler: Rc<dyn PeerHandler>,
     limits: ListenerLimits,
     stats: Arc<PeerStats>,
@@ -158,6 +165,7 @@ impl PeerListener {
     ) -> Self {
         Self(Rc::new(Shared {
             net,
+            protocol: me.hello().protocol_max,
             me,
             handler,
             limits,
@@ -451,21 +459,42 @@ impl Shared {
         let only_reads = request.only_reads();
         let (outbox, from) = (outbox.clone(), hello.node);
         tokio::task::spawn_local(async move {
-            let reply = work.shared.in_turn(from, request, head).await;
-            if !is_notice {
-                work.shared.answer(&outbox, &header, generation, reply, only_reads);
-            }
+            let respond = |reply| {
+                if !is_notice {
+                    work.shared.answer(&outbox, &header, generation, reply, only_reads);
+                }
+            };
+            respond(work.shared.process(from, request, head, (&outbox, respond)).await);
             drop((work, permit));
         });
     }
 
-    /// Works on a request, unless its deadline passed while it waited for its turn.
-    async fn in_turn(&self, from: NodeId, request: Request, head: Incoming) -> Reply {
+    /// Processes a request unless its deadline has passed. Of a batch, the last part is returned and the others are sent.
+    async fn process(
+        &self,
+        from: NodeId,
+        request: Request,
+        head: Incoming,
+        (outbox, respond): (&Outbox, impl Fn(Reply)),
+    ) -> Reply {
         if head.deadline <= Instant::now() {
             self.pressure.too_late();
             return Reply::Refused(Refusal::Deadline);
         }
-        let handled = self.handler.handle(from, request, head);
+        let handled = async {
+            let Request::Batch(items) = request else {
+                return self.handler.handle(from, request, head).await;
+            };
+            let mut replies = self.handler.handle_batch(from, items, head);
+            loop {
+                match parts::next(&mut replies).await {
+                    (last, true) => return last,
+                    (part, false) => respond(part),
+                }
+                // Large values are read no faster than the peer receives them.
+                outbox.below(BATCH_BYTES).await;
+            }
+        };
         timeout_at(head.deadline, handled).await.unwrap_or_else(|_| {
             Reply::Refused(Refusal::Unknown("the deadline passed during processing".to_string()))
         })
@@ -499,6 +528,9 @@ impl Shared {
             Refusal::Malformed(why)
         };
         let request = Request::decode(&frame.body).map_err(|error| malformed(error.to_string()))?;
+        if matches!(request, Request::Batch(_)) && self.protocol < 2 {
+            return Err(malformed("a batch in protocol 1".to_string()));
+        }
         if request.class() != head.class || frame.header.class != head.class {
             return Err(malformed(format!("{} on the wrong connection", request.name())));
         }

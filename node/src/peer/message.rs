@@ -11,12 +11,12 @@ use kvasir_core::limits::{BUCKET_MAX_BYTES, KEY_MAX_BYTES};
 use kvasir_core::list::Place;
 use kvasir_core::list::name::NAME_MAX_BYTES;
 use kvasir_core::merkle::{BITS_MAX, Node};
-use kvasir_core::ring::check::MAX_REPLICATION;
+
 use kvasir_core::ring::{Durability, Partition};
 use kvasir_core::version::{Dot, Outranked, Stamp};
 use serde::{Deserialize, Serialize};
 
-use super::batch::{Many, Offer};
+use super::batch::{self, Item, Many, Offer, Operation, RELAY_MAX};
 use super::body::{BodyError, bounded, decode, encode};
 use super::frame::Class;
 use crate::backpressure::Work;
@@ -107,8 +107,8 @@ pub enum Request {
     MoveReport,
     /// As [`Request::Apply`], and have other owners do so too: the write comes from another data center.
     Relay(Relay),
-    /// Send the digest of the set of each key.
-    ReadDigests(Many<()>),
+    /// Reserves the tag of a request that no supported version sends.
+    Retired,
     /// Merge a set into the record of each key.
     ApplyAll {
         /// The keys with their canonical encoded sets.
@@ -118,11 +118,12 @@ pub enum Request {
     },
     /// Send the sum of the Merkle tree over a part of the partition.
     Sum(Node),
-    /// As [`Request::ReadDigests`], by the keyed hash of the trees instead of SHA-256. From 0.5 on.
+    /// Send the digest of the set of each key, by the keyed hash of the Merkle trees.
     ReadKeyedDigests(Many<()>),
     /// As [`Request::ReadKeyedDigests`]; but where the leaf of an offer is yours too, answer with its digest and read nothing.
-    /// From 0.6 on.
     ReadByLeaves(Many<Option<Offer>>),
+    /// Operations on keys. Protocol 2; it supersedes all requests above that name keys.
+    Batch(Vec<Item>),
 }
 
 /// A write for all owners in a data center, sent to one of them. The frame's route and stamp are for all.
@@ -141,9 +142,6 @@ pub struct Relay {
     /// Answer as soon as a majority of the data center stored it; otherwise wait a little for the others.
     pub soon: bool,
 }
-
-/// Most owners that a write is passed on to: both of each slot of a data center.
-pub const RELAY_MAX: usize = 2 * MAX_REPLICATION as usize;
 
 /// What became of a passed-on write at one owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -164,7 +162,7 @@ pub enum Told {
 /// What a list asks of one replica. The frame's route names the partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scan {
-    /// The bucket, 1 to 255 bytes; empty for all of them, which nodes before 0.4 refuse.
+    /// The bucket, 1 to 255 bytes; empty for all of them.
     pub bucket: Bytes,
     /// What the keys begin with, at most 4,096 bytes; may be empty.
     pub prefix: Bytes,
@@ -239,12 +237,14 @@ pub enum Reply {
     /// The answer to [`Request::Relay`]: what became of it at each owner that has answered, the one that was
     /// asked too.
     Relayed(Vec<(NodeId, Told)>),
-    /// The answer to [`Request::ReadDigests`] and its like, in its order: as [`Reply::Digest`].
+    /// The answer to [`Request::ReadKeyedDigests`] and its like, in its order: as [`Reply::Digest`].
     Digests(Vec<Option<[u8; 16]>>),
     /// The answer to [`Request::ApplyAll`], in its order.
     AppliedAll(Vec<Told>),
     /// The answer to [`Request::Sum`]; none where the tree does not vouch for that part.
     Sum(Option<u64>),
+    /// A part of the response to [`Request::Batch`]: see [`Reply::append_to`].
+    Part(Bytes),
 }
 
 /// Why a node did not do what was asked. Nothing was applied, except where the variant says so.
@@ -360,6 +360,16 @@ impl From<Told> for Result<Option<Outranked>, Refusal> {
     }
 }
 
+impl From<Told> for Reply {
+    fn from(told: Told) -> Self {
+        match told {
+            Told::Stored => Self::Applied,
+            Told::Outranked { dots, stamp } => Self::Outranked { dots, stamp },
+            Told::Refused(why) => Self::Refused(why),
+        }
+    }
+}
+
 impl Request {
     /// Which connection it travels on: what keeps the cluster together never queues behind data, and
     /// requests of clients never behind copies that move.
@@ -379,7 +389,8 @@ impl Request {
             | Self::Scan(_)
             | Self::Repair(_)
             | Self::Relay(_)
-            | Self::ReadDigests(_)
+            | Self::Retired
+            | Self::Batch(_)
             | Self::ReadKeyedDigests(_)
             | Self::ReadByLeaves(_)
             | Self::ApplyAll { .. }
@@ -394,6 +405,11 @@ impl Request {
     pub fn work(&self) -> Option<Work> {
         match self {
             Self::Handoff { .. } => Some(Work::Handoff),
+            Self::Batch(items)
+                if items.iter().all(|item| matches!(item.operation, Operation::Handoff(_))) =>
+            {
+                Some(Work::Handoff)
+            }
             Self::Repair(_) | Self::Reclaim(_) => Some(Work::Repair),
             Self::CopyRange { .. } => Some(Work::Stream),
             Self::Gossip(_) | Self::Ballot(_) | Self::FetchDocument { .. } | Self::MoveReport => {
@@ -407,7 +423,8 @@ impl Request {
             | Self::ReadStandIn { .. }
             | Self::CoordinateAsStandIn(_)
             | Self::Scan(_)
-            | Self::ReadDigests(_)
+            | Self::Retired
+            | Self::Batch(_)
             | Self::ReadKeyedDigests(_)
             | Self::ReadByLeaves(_)
             | Self::ApplyAll { .. }
@@ -418,11 +435,13 @@ impl Request {
 
     /// Whether it changes nothing for sure, whatever becomes of its answer.
     pub fn only_reads(&self) -> bool {
+        if let Self::Batch(items) = self {
+            return items.iter().all(|item| item.operation.only_reads());
+        }
         matches!(
             self,
             Self::Read { .. }
                 | Self::ReadDigest { .. }
-                | Self::ReadDigests(_)
                 | Self::ReadKeyedDigests(_)
                 | Self::ReadByLeaves(_)
                 | Self::ReadStandIn { .. }
@@ -454,7 +473,8 @@ impl Request {
             Self::CopyRange { .. } => "copy_range",
             Self::MoveReport => "move_report",
             Self::Relay(_) => "relay",
-            Self::ReadDigests(_) => "read_digests",
+            Self::Retired => "retired",
+            Self::Batch(_) => "batch",
             Self::ApplyAll { .. } => "apply_all",
             Self::Sum(_) => "sum",
             Self::ReadKeyedDigests(_) => "read_keyed_digests",
@@ -485,7 +505,8 @@ impl Request {
             }
             Self::Scan(scan) => scan.check()?,
             Self::Relay(relay) => relay.check()?,
-            Self::ReadDigests(keys) | Self::ReadKeyedDigests(keys) => keys.check()?,
+            Self::Batch(items) => batch::check(items)?,
+            Self::ReadKeyedDigests(keys) => keys.check()?,
             Self::ReadByLeaves(keys) => keys.check()?,
             Self::ApplyAll { sets, .. } => sets.check()?,
             Self::Sum(node) if !node.is_valid() => {
@@ -501,6 +522,7 @@ impl Request {
             | Self::CoordinateAsStandIn(_)
             | Self::Repair(_)
             | Self::Sum(_)
+            | Self::Retired
             | Self::Reclaim(_) => {}
         }
         Ok(request)
@@ -508,6 +530,37 @@ impl Request {
 }
 
 impl Reply {
+    /// Appends this reply to a [`Reply::Part`], for the item at `index`.
+    pub(super) fn append_to(&self, part: &mut Vec<u8>, index: usize) {
+        postcard::to_io(&(index, self), part).expect("plain data encodes into a vector");
+    }
+
+    /// Takes the first reply off a [`Reply::Part`], with the index of its item.
+    pub(super) fn take_from(part: &mut &[u8]) -> Result<(usize, Self), BodyError> {
+        let (reply, rest) = postcard::take_from_bytes(part)
+            .map_err(|error| BodyError::Undecodable(error.to_string()))?;
+        *part = rest;
+        Ok(reply)
+    }
+
+    /// The error for a reply of the wrong kind.
+    pub fn unexpected(&self) -> Refusal {
+        Refusal::Unknown(format!("unexpected response {}", self.name()))
+    }
+
+    /// Reads the reply to a write: the siblings that outrank it on that replica, if any.
+    ///
+    /// # Errors
+    /// The write was not acknowledged.
+    pub fn stored(self) -> Result<Option<Outranked>, Refusal> {
+        match self {
+            Self::Applied => Ok(None),
+            Self::Outranked { dots, stamp } => Ok(Some(Outranked { dots, stamp })),
+            Self::Refused(why) => Err(why),
+            other => Err(other.unexpected()),
+        }
+    }
+
     /// A word for logs and metrics.
     pub fn name(&self) -> &'static str {
         match self {
@@ -527,6 +580,7 @@ impl Reply {
             Self::Relayed(_) => "relayed",
             Self::Digests(_) => "digests",
             Self::AppliedAll(_) => "applied_all",
+            Self::Part(_) => "part",
             Self::Sum(_) => "sum",
         }
     }
@@ -580,7 +634,7 @@ impl Relay {
 
 #[cfg(test)]
 mod tests {
-    use super::super::batch::MANY_MAX;
+    use super::super::batch::BATCH_KEYS_MAX;
     use super::*;
     use proptest::prelude::*;
 
@@ -639,11 +693,11 @@ mod tests {
             },
             Request::Scan(scan(4_096, 4_097, 1)),
             relay(RELAY_MAX),
-            Request::ReadDigests(many(MANY_MAX, KEY_MAX_BYTES, ())),
+            Request::Retired,
             Request::ApplyAll { sets: many(1, 1, Bytes::new()), durability: Durability::Group },
             Request::Scan(Scan { bucket: Bytes::new(), ..scan(0, NAME_MAX_BYTES + 1, 1) }),
             Request::Sum(Node { depth: BITS_MAX, index: 1 }),
-            Request::ReadKeyedDigests(many(MANY_MAX, KEY_MAX_BYTES, ())),
+            Request::ReadKeyedDigests(many(BATCH_KEYS_MAX, KEY_MAX_BYTES, ())),
             Request::ReadByLeaves(many(2, 1, Some(Offer { leaf: u64::MAX, digest: [7; 16] }))),
         ] {
             assert_eq!(Request::decode(&request.encode()), Ok(request));
@@ -700,11 +754,11 @@ mod tests {
         for bad in [relay(0), relay(RELAY_MAX + 1)] {
             assert!(Request::decode(&bad.encode()).is_err());
         }
-        for bad in [many(MANY_MAX + 1, 1, ()), many(1, 0, ()), many(1, KEY_MAX_BYTES + 1, ())] {
-            assert!(Request::decode(&Request::ReadKeyedDigests(bad.clone()).encode()).is_err());
-            assert!(Request::decode(&Request::ReadDigests(bad).encode()).is_err());
+        for bad in [many(BATCH_KEYS_MAX + 1, 1, ()), many(1, 0, ()), many(1, KEY_MAX_BYTES + 1, ())]
+        {
+            assert!(Request::decode(&Request::ReadKeyedDigests(bad).encode()).is_err());
         }
-        let too_many = Request::ReadByLeaves(many(MANY_MAX + 1, 1, None));
+        let too_many = Request::ReadByLeaves(many(BATCH_KEYS_MAX + 1, 1, None));
         assert!(Request::decode(&too_many.encode()).is_err());
         let deep = Request::Sum(Node { depth: BITS_MAX + 1, index: 0 });
         assert!(Request::decode(&deep.encode()).is_err());

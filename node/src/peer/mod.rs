@@ -11,6 +11,7 @@
 //! twice is worked on once.
 
 pub mod batch;
+mod batch_call;
 mod body;
 mod dedup;
 pub mod frame;
@@ -20,18 +21,22 @@ pub mod listener;
 pub mod memory_net;
 pub mod message;
 mod outbox;
+mod parts;
 pub mod pool;
 mod reader;
 pub mod shared;
 mod stats;
+mod v1;
 
-pub use batch::{MANY_MAX, Many, Offer};
-pub use body::BodyError;
+pub use batch::{BATCH_BYTES, BATCH_KEYS_MAX, Delta, Item, Many, Offer, Operation};
+pub use batch_call::BatchCall;
+pub use body::{BodyError, encode};
 pub use frame::{Class, HEADER_BYTES, Route};
 pub use handshake::{Goodbye, Hello, Me};
 pub use link::Answer;
 pub use listener::{Incoming, ListenerLimits, PeerHandler, PeerListener};
 pub use message::{Refusal, Relay, Reply, Request, Scan, Scanned, Told};
+pub use parts::Replies;
 pub use pool::Peers;
 pub use shared::{CallError, PoolLimits};
 pub use stats::PeerStats;

@@ -31,7 +31,7 @@ const LINKS_MAX: usize = 1024;
 /// The connections of one worker thread to other nodes. Cheap to clone.
 #[derive(Clone)]
 pub struct Peers {
-    shared: Rc<Shared>,
+    pub(super) shared: Rc<Shared>,
     links: Rc<RefCell<BTreeMap<LinkKey, Rc<Link>>>>,
 }
 
@@ -80,29 +80,30 @@ impl Peers {
         request: &Request,
         deadline: Instant,
     ) -> Result<Answer, CallError> {
-        add(&self.shared.stats.calls, 1);
-        let head =
-            Header { route, generation, ..Header::plain(FrameKind::Request, request.class()) };
-        let result = self.exchange(node.into(), address, head, request, deadline).await;
+        let link = self.link(node.into(), address, request.class());
+        let result = match self.start(&link, (route, generation), request, deadline) {
+            Ok(mut waiting) => waiting.answer(deadline, self.shared.limits.silence).await,
+            Err(error) => Err(error),
+        };
         add(&self.shared.stats.calls_failed, usize::from(result.is_err()));
         result
     }
 
-    async fn exchange(
+    /// Queues a request.
+    pub(super) fn start(
         &self,
-        node: Option<NodeId>,
-        address: &str,
-        header: Header,
+        link: &Rc<Link>,
+        (route, generation): (Option<Route>, u64),
         request: &Request,
         deadline: Instant,
-    ) -> Result<Answer, CallError> {
+    ) -> Result<Waiting, CallError> {
+        add(&self.shared.stats.calls, 1);
         if deadline <= Instant::now() {
             return Err(CallError::Deadline { sent: false });
         }
-        let link = self.link(node, address, request.class());
-        let body = body_of(request)?;
-        let waiting = self.post(&link, header, body, Some(deadline))?;
-        waiting.answer(deadline, self.shared.limits.silence).await
+        let header =
+            Header { route, generation, ..Header::plain(FrameKind::Request, request.class()) };
+        self.post(link, header, body_of(request)?, Some(deadline))
     }
 
     /// Sends something that wants no answer. It may be lost, and nobody is told.
@@ -146,7 +147,7 @@ impl Peers {
         CallError::NotSent("the queue to the node is full".to_string())
     }
 
-    fn link(&self, node: Option<NodeId>, address: &str, class: Class) -> Rc<Link> {
+    pub(super) fn link(&self, node: Option<NodeId>, address: &str, class: Class) -> Rc<Link> {
         let generation = self.shared.net.generation();
         let key = LinkKey { node, address: address.to_string(), class, generation };
         let mut links = self.links.borrow_mut();
@@ -197,7 +198,7 @@ fn body_of(request: &Request) -> Result<Bytes, CallError> {
 /// Waits for an answer, and settles what is known when none came.
 impl Waiting {
     pub(super) async fn answer(
-        mut self,
+        &mut self,
         deadline: Instant,
         silence: Duration,
     ) -> Result<Answer, CallError> {

@@ -9,6 +9,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::handshake::{Goodbye, Me};
+use super::message::Refusal;
 use super::stats::PeerStats;
 use crate::world::Net;
 
@@ -75,6 +76,15 @@ impl CallError {
     /// Whether nothing was applied for sure.
     pub fn not_applied(&self) -> bool {
         matches!(self, Self::NotSent(_) | Self::Refused(_) | Self::Deadline { sent: false })
+    }
+}
+
+impl From<CallError> for Refusal {
+    fn from(error: CallError) -> Self {
+        match error.not_applied() {
+            true => Self::NotServing(error.to_string()),
+            false => Self::Unknown(error.to_string()),
+        }
     }
 }
 

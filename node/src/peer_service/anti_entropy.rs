@@ -23,7 +23,7 @@ impl Handler {
     pub(super) async fn repair(&self, sent: Sent, body: &Bytes) -> Result<Reply, Refusal> {
         let ask: Ask = compare::decode(body).map_err(malformed)?;
         ask.check().map_err(malformed)?;
-        let replica = &self.coordinate.replica;
+        let replica = &self.worker.replica;
         let answer = match ask {
             Ask::Sums { .. } => self.sums(&ask)?,
             Ask::Keys { bucket, pieces } => {
@@ -47,7 +47,7 @@ impl Handler {
     }
 
     fn sums(&self, ask: &Ask) -> Result<Answer, Refusal> {
-        let view = self.coordinate.views.load();
+        let view = self.worker.views.load();
         if let Some(reason) = &view.retired {
             return Err(Refusal::NotServing(reason.clone()));
         }
@@ -57,7 +57,7 @@ impl Handler {
             let index = node.above(k).index;
             node.depth >= k && ring.is_owner(Partition { k, index }, view.me)
         };
-        respond::sums(self.coordinate.replica.trees().tree(), ask, serves).map_err(malformed)
+        respond::sums(self.worker.replica.trees().tree(), ask, serves).map_err(malformed)
     }
 
     /// Merges what another replica holds; the answer goes out when all of it is synced.
@@ -68,7 +68,7 @@ impl Handler {
         stamp: u64,
     ) -> Result<Answer, Refusal> {
         let mut all = Vec::with_capacity(sets.len());
-        let view = self.coordinate.views.load();
+        let view = self.worker.views.load();
         let ring = &view.formed.as_ref().ok_or_else(not_formed)?.ring;
         let mut bytes = 0;
         // Everything is checked before anything is merged.
@@ -78,7 +78,7 @@ impl Handler {
         }
         let (mut waiting, mut changed) = (Vec::with_capacity(all.len()), Vec::new());
         for (at, (key, set)) in (0..).zip(all) {
-            let merged = self.coordinate.replica.merge(&key, set, stamp, Durability::Group).await;
+            let merged = self.worker.replica.merge(&key, set, stamp, Durability::Group).await;
             let applied = merged?;
             if applied.out {
                 changed.push(at);

@@ -1,121 +1,284 @@
-//! Batched peer requests: all keys of a frame are served under the cluster document that both nodes
-//! use, or none is.
+//! Serves the operations of a batch on the local replica, each under its own partition entry.
+//!
+//! All writes are applied before the first is waited for, so they share one sync. An operation that needs the disk or other
+//! nodes runs beside the rest.
 
+use std::collections::VecDeque;
+use std::iter::Enumerate;
+use std::pin::Pin;
+use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+use futures_util::stream::{self, FuturesUnordered, Stream, StreamExt};
+use kvasir_core::id::NodeId;
 use kvasir_core::ring::Durability;
-use kvasir_storage::key::TableKey;
+use kvasir_core::version::Outranked;
+use kvasir_storage::{Applied, ReadError, TableKey, Ticket, WriteError};
+use tokio::time::Instant;
 
-use super::{Handler, Sent, not_formed, set_of};
-use crate::peer::{Many, Offer, Refusal, Reply, Told};
-use crate::replica::{Hashing, Pass, local};
+use super::{Handler, ON_ITS_WAY, not_formed, set_of};
+use crate::coordinator::wire::{Answer, Order};
+use crate::peer::{Delta, Incoming, Item, Operation, Refusal, Replies, Reply, Route, Told, encode};
+use crate::replica::local::{Updated, applied};
+use crate::replica::{Duty, Formed, Pass, View};
+
+type Write = Applied<Option<Outranked>>;
+
+/// How far an operation got without waiting.
+enum Started<'a> {
+    Done(Reply),
+    /// It is in the commit log.
+    Logged(Write),
+    Running(LocalBoxFuture<'a, Result<Reply, Refusal>>),
+}
+
+/// What the operations of a batch start under. While it exists, no newer cluster document is fenced.
+struct Scope<'a> {
+    handler: &'a Handler,
+    head: Incoming,
+    view: Arc<View>,
+    formed: Arc<Formed>,
+    /// Whether the sender may store data here.
+    listed: Result<(), Refusal>,
+    _pass: Pass,
+}
+
+/// Starts operations as their replies are asked for.
+struct Serving<'a> {
+    unstarted: Option<(Rc<Scope<'a>>, Enumerate<std::vec::IntoIter<Item>>)>,
+    logged: VecDeque<(usize, Write)>,
+    running: FuturesUnordered<Running<'a>>,
+}
+
+struct Running<'a>(usize, LocalBoxFuture<'a, Result<Reply, Refusal>>);
+
+impl Future for Running<'_> {
+    type Output = (usize, Reply);
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        self.1.poll_unpin(cx).map(|reply| (self.0, reply.unwrap_or_else(Reply::Refused)))
+    }
+}
+
+impl Stream for Serving<'_> {
+    type Item = (usize, Reply);
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Self { unstarted, logged, running } = self.get_mut();
+        if let Some((scope, items)) = unstarted {
+            for (index, item) in items {
+                match scope.start(item).unwrap_or_else(|why| Started::Done(Reply::Refused(why))) {
+                    Started::Done(reply) => return Poll::Ready(Some((index, reply))),
+                    Started::Logged(write) => logged.push_back((index, write)),
+                    Started::Running(work) => running.push(Running(index, work)),
+                }
+            }
+            // What is visible is included in any later stream, so the fence need not wait for the sync.
+            *unstarted = None;
+        }
+        if let Some(Poll::Ready(synced)) =
+            logged.front_mut().map(|(_, write)| write.durable.poll_unpin(cx))
+        {
+            return Poll::Ready(
+                logged.pop_front().map(|(index, write)| (index, acknowledge(write.out, synced))),
+            );
+        }
+        match running.poll_next_unpin(cx) {
+            Poll::Ready(None) if !logged.is_empty() => Poll::Pending,
+            polled => polled,
+        }
+    }
+}
 
 impl Handler {
-    /// Leave to work on these keys, which this node must own as they are.
-    fn enter_many<T>(&self, keys: &Many<T>) -> Result<(Vec<TableKey>, Pass), Refusal> {
-        let views = &self.coordinate.views;
-        let epoch = || views.load().epoch();
-        let (view, pass) = views.enter_all().ok_or_else(|| Refusal::stale(epoch()))?;
-        let ring = &view.formed.as_ref().ok_or_else(not_formed)?.ring;
-        if ring.hash().0 != keys.document {
+    pub(super) async fn serve(
+        &self,
+        from: NodeId,
+        items: Vec<Item>,
+        head: Incoming,
+    ) -> Replies<'_> {
+        let views = &self.worker.views;
+        let newest = items.iter().map(|item| item.route.version).max().unwrap_or(0);
+        if views.peek(|view| view.formed.is_some() && newest > view.epoch()) {
+            self.control.pull(from, newest);
+            Box::pin(views.reach(newest, head.deadline.min(Instant::now() + ON_ITS_WAY))).await;
+        }
+        let entered =
+            views.enter_all().and_then(|(view, pass)| Some((view.formed.clone()?, view, pass)));
+        let Some((formed, view, _pass)) = entered else {
+            return stream::repeat(Reply::Refused(not_formed()))
+                .take(items.len())
+                .enumerate()
+                .boxed_local();
+        };
+        let for_clients =
+            items.iter().filter(|item| !matches!(item.operation, Operation::Handoff(_)));
+        self.served.fetch_add(for_clients.count() as u64, Relaxed);
+        self.worker.replica.prefetch(items.iter().map(|item| &item.key));
+        let scope =
+            Rc::new(Scope { handler: self, head, view, formed, listed: self.listed(from), _pass });
+        let unstarted = Some((scope, items.into_iter().enumerate()));
+        Serving { unstarted, logged: VecDeque::new(), running: FuturesUnordered::new() }
+            .boxed_local()
+    }
+
+    /// Counts a write that hinted handoff delivered, and returns how long its sender should pause.
+    fn pace_handoff(&self, bytes: usize) -> u64 {
+        self.worker.standins.shelves().taken_back.fetch_add(1, Relaxed);
+        let now_ms = self.started.elapsed().as_millis() as u64;
+        self.pace.lock().unwrap_or_else(PoisonError::into_inner).take(now_ms, bytes as u64)
+    }
+}
+
+impl<'a> Scope<'a> {
+    fn start(
+        self: &Rc<Self>,
+        Item { key, route, operation }: Item,
+    ) -> Result<Started<'a>, Refusal> {
+        self.admit(&key, route, &operation)?;
+        let (handler, Incoming { deadline, generation, .. }) = (self.handler, self.head);
+        let worker = &*handler.worker;
+        Ok(match operation {
+            Operation::ReadDigest(Some(offer))
+                if worker.replica.tree_leaf(&key) == Some(offer.leaf) =>
+            {
+                worker.replica.trees().spared.fetch_add(1, Relaxed);
+                Started::Done(Reply::Digest(Some(offer.digest)))
+            }
+            Operation::ReadDigest(_) => self.read(key, false)?,
+            Operation::Read => self.read(key, true)?,
+            Operation::ReadFallback => {
+                run(
+                    async move { Ok(Reply::Set(worker.standins.read(&key).await?.encode().into())) },
+                )
+            }
+            Operation::Write(delta) => match self.apply(&key, &delta)?.try_take() {
+                Ok(updated) => Started::Logged(applied(updated)?),
+                Err(ticket) => {
+                    let write = self.clone().applied(ticket);
+                    run(async move { Ok(synced(write.await?).await) })
+                }
+            },
+            Operation::WriteFallback(Delta { set, durability }) => run(async move {
+                Ok(synced(
+                    worker.standins.merge(&key, set_of(&set)?, generation, durability).await?,
+                )
+                .await)
+            }),
+            Operation::Relay { delta, others, soon } => {
+                let plan = worker.plan_relay(&key, route, generation, &others)?;
+                let write = self.clone().applied(self.apply(&key, &delta)?);
+                run(async move {
+                    Ok(Reply::Relayed(
+                        worker.relay(&plan, &delta, write.await?, (&others, soon), deadline).await,
+                    ))
+                })
+            }
+            Operation::Handoff(set) => {
+                let bytes = key.bucket().len() + key.key().len() + set.len();
+                let write = self
+                    .clone()
+                    .applied(self.apply(&key, &Delta { set, durability: Durability::Group })?);
+                run(async move {
+                    synced(write.await?).await.stored()?;
+                    Ok(Reply::HandedBack { pause_ms: handler.pace_handoff(bytes) })
+                })
+            }
+            Operation::Coordinate { request, as_fallback, early_ms } => {
+                let deadline = deadline
+                    .checked_sub(Duration::from_millis(early_ms.into()))
+                    .ok_or(Refusal::Deadline)?;
+                let request = order_of(&request)?
+                    .request(deadline)
+                    .map_err(|error| Refusal::Malformed(error.to_string()))?;
+                run(async move {
+                    let answer =
+                        Answer::from(worker.coordinate_forwarded(&request, as_fallback).await);
+                    Ok(Reply::Coordinated(encode(&answer).into()))
+                })
+            }
+        })
+    }
+
+    /// Whether this node has the role for the key that the sender assumes.
+    fn admit(&self, key: &TableKey, route: Route, operation: &Operation) -> Result<(), Refusal> {
+        let ring = &self.formed.ring;
+        let (hash, partition) = ring.locate(key.bucket(), key.key());
+        let duty = match operation {
+            Operation::Read | Operation::ReadDigest(_) => Duty::Answer,
+            Operation::Write(_) | Operation::Relay { .. } | Operation::Handoff(_) => Duty::Store,
+            Operation::ReadFallback | Operation::WriteFallback(_) => Duty::StandIn,
+            // A coordinator plans by its own document.
+            Operation::Coordinate { as_fallback, .. }
+                if *as_fallback || ring.is_reader(partition, self.view.me) =>
+            {
+                return Ok(());
+            }
+            Operation::Coordinate { .. } => return Err(Refusal::NotOwner { epoch: ring.epoch() }),
+        };
+        self.view.judge(route, duty)?;
+        if (hash, partition) != (key.hash(), route.partition) {
             return Err(Refusal::stale(ring.epoch()));
         }
-        let own = |(key, _): &(Bytes, T)| {
-            let (hash, partition) = ring.locate(&keys.bucket, key);
-            let mut seats = ring.seats(partition).iter();
-            let owns = seats.any(|s| s.reader == Some(view.me) && s.writers[..] == [view.me]);
-            owns.then(|| TableKey::new(hash, &keys.bucket, key))
+        self.view.is_open(route)?;
+        if operation.only_reads() { Ok(()) } else { self.listed.clone() }
+    }
+
+    fn read(self: &Rc<Self>, key: TableKey, whole: bool) -> Result<Started<'a>, Refusal> {
+        let (scope, replica) = (self.clone(), &self.handler.worker.replica);
+        let ticket = replica.store().get(&key);
+        let reply = move |found: Result<Option<Bytes>, ReadError>| {
+            let set = replica.encoded_set(&key, found)?;
+            Ok(if whole { Reply::Set(set) } else { Reply::Digest(scope.formed.digest(&set)) })
         };
-        let own: Option<Vec<TableKey>> = keys.keys.iter().map(own).collect();
-        let own = own.ok_or_else(|| Refusal::NotOwner { epoch: ring.epoch() })?;
-        Ok((own, pass))
-    }
-
-    /// The digest of what is held under each key.
-    pub(super) async fn digests(
-        &self,
-        keys: &Many<()>,
-        hash: Hashing<'_>,
-    ) -> Result<Reply, Refusal> {
-        let (keys, _pass) = self.enter_many(keys)?;
-        self.read_digests(&keys, vec![None; keys.len()], hash).await
-    }
-
-    /// Reads the keys whose digests are not `known`.
-    async fn read_digests(
-        &self,
-        keys: &[TableKey],
-        mut known: Vec<Option<[u8; 16]>>,
-        hash: Hashing<'_>,
-    ) -> Result<Reply, Refusal> {
-        let replica = &self.coordinate.replica;
-        let unknown = keys.iter().enumerate().filter(|(at, _)| known[*at].is_none());
-        replica.store().prefetch(unknown.clone().map(|(_, key)| key));
-        let reading: Vec<_> = unknown.map(|(at, key)| (at, replica.store().get(key))).collect();
-        for (at, read) in reading {
-            known[at] = replica.digest(&keys[at], read.await, hash)?;
+        match ticket.try_take() {
+            Ok(found) => reply(found).map(Started::Done),
+            Err(ticket) => Ok(run(ticket.map(reply))),
         }
-        Ok(Reply::Digests(known))
     }
 
-    /// The same by the keyed hash, whose key is the same in every document of a cluster.
-    pub(super) async fn keyed_digests(&self, keys: &Many<()>) -> Result<Reply, Refusal> {
-        let formed = self.coordinate.views.load().formed.clone().ok_or_else(not_formed)?;
-        self.digests(keys, Hashing::Keyed(&formed.tree_key)).await
-    }
-
-    /// The same without reading the keys whose leaves are those that were offered.
-    pub(super) async fn digests_by_leaves(
+    fn apply(
         &self,
-        offers: &Many<Option<Offer>>,
-    ) -> Result<Reply, Refusal> {
-        let formed = self.coordinate.views.load().formed.clone().ok_or_else(not_formed)?;
-        let (keys, _pass) = self.enter_many(offers)?;
-        let replica = &self.coordinate.replica;
-        let same = |((_, offer), own): (&(Bytes, Option<Offer>), _)| {
-            offer.filter(|offer| Some(offer.leaf) == own).map(|offer| offer.digest)
-        };
-        let known: Vec<_> =
-            offers.keys.iter().zip(replica.tree_leaves(keys.iter())).map(same).collect();
-        replica.trees().spared.fetch_add(known.iter().flatten().count() as u64, Relaxed);
-        self.read_digests(&keys, known, Hashing::Keyed(&formed.tree_key)).await
+        key: &TableKey,
+        delta: &Delta,
+    ) -> Result<Ticket<Updated<Option<Outranked>>>, Refusal> {
+        Ok(self.handler.worker.replica.begin_apply(
+            key,
+            set_of(&delta.set)?,
+            self.head.generation,
+            delta.durability,
+        ))
     }
 
-    /// Merges a set into the record of each key, and answers once all of them are as durable as was asked.
-    pub(super) async fn apply_all(
-        &self,
-        sent: Sent,
-        sets: &Many<Bytes>,
-        durability: Durability,
-    ) -> Result<Reply, Refusal> {
-        let (keys, pass) = self.enter_many(sets)?;
-        self.listed(sent.from)?;
-        let replica = &self.coordinate.replica;
-        replica.prefetch(keys.iter());
-        // All are begun first, since old records may have to be fetched from the disk.
-        let begin = |(key, (_, set)): (_, &(Bytes, Bytes))| {
-            set_of(set).map(|set| replica.begin_apply(key, set, sent.stamp, durability))
-        };
-        let begun: Vec<_> = keys.iter().zip(&sets.keys).map(begin).collect();
-        let mut applied = Vec::with_capacity(begun.len());
-        for one in begun {
-            applied.push(match one {
-                Ok(ticket) => local::applied(ticket.await).map_err(Refusal::from),
-                Err(why) => Err(why),
-            });
-        }
-        drop(pass);
-        let mut told = Vec::with_capacity(applied.len());
-        for one in applied {
-            told.push(match one {
-                Ok(applied) => match applied.durable.await {
-                    Ok(()) => Told::from(Ok(applied.out)),
-                    Err(error) => Told::Refused(Refusal::Unknown(error.to_string())),
-                },
-                Err(why) => Told::Refused(why),
-            });
-        }
-        Ok(Reply::AppliedAll(told))
+    /// Keeps the scope until a write is visible.
+    async fn applied(
+        self: Rc<Self>,
+        ticket: Ticket<Updated<Option<Outranked>>>,
+    ) -> Result<Write, Refusal> {
+        Ok(applied(ticket.await)?)
     }
+}
+
+fn run<'a>(work: impl Future<Output = Result<Reply, Refusal>> + 'a) -> Started<'a> {
+    Started::Running(Box::pin(work))
+}
+
+async fn synced(write: Write) -> Reply {
+    acknowledge(write.out, write.durable.await)
+}
+
+fn acknowledge(outranked: Option<Outranked>, synced: Result<(), WriteError>) -> Reply {
+    Told::from(synced.map(|()| outranked).map_err(|error| Refusal::Unknown(error.to_string())))
+        .into()
+}
+
+pub(super) fn order_of(request: &[u8]) -> Result<Order, Refusal> {
+    postcard::from_bytes(request)
+        .map_err(|error| Refusal::Malformed(format!("forwarded request: {error}")))
 }

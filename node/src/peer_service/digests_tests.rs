@@ -3,10 +3,13 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
+use futures_util::stream::{self, StreamExt};
 use kvasir_core::gossip::Status;
 use kvasir_core::quorum::Level;
 use kvasir_core::reclaim::{Goes, Held, Report};
+use kvasir_core::ring::Durability;
 use kvasir_core::version::{Actor, Context, Record, Sibling, Stamp};
+use kvasir_storage::TableKey;
 use tokio::task::LocalSet;
 
 use super::tests::{NOW, document_of, id, node, put};
@@ -14,7 +17,7 @@ use super::*;
 use crate::backpressure::{Pressure, Share, Shares};
 use crate::coordinator::{Coordinator, GetOutcome, GetRequest, PutRequest, RequestError};
 use crate::peer::memory_net::MemoryNet;
-use crate::peer::{ListenerLimits, Me, PeerListener};
+use crate::peer::{ListenerLimits, Me, Operation, PeerListener};
 use crate::tls::Port;
 use crate::world::Net;
 
@@ -29,22 +32,27 @@ impl Other {
     }
 
     fn spared(&self) -> u64 {
-        self.0.coordinate.replica.trees().spared.load(Ordering::Relaxed)
+        self.0.worker.replica.trees().spared.load(Ordering::Relaxed)
     }
 }
 
-/// Minor versions, and what an owner of each is asked.
-const VERSIONS: [(u8, &str); 3] =
-    [(4, "read_digest"), (5, "read_keyed_digests"), (6, "read_by_leaves")];
+/// Peer protocols, and what an owner that speaks each is asked.
+const PROTOCOLS: [(u8, &str); 2] = [(1, "read_by_leaves"), (2, "batch")];
 const VALUE: Bytes = Bytes::from_static(b"v");
 
 impl PeerHandler for Other {
     fn handle(&self, from: NodeId, request: Request, head: Incoming) -> LocalBoxFuture<'_, Reply> {
         self.1.borrow_mut().push(request.clone());
-        if self.2.get() {
-            return Box::pin(async { Reply::Refused(Refusal::Unknown("a test says so".into())) });
-        }
         self.0.handle(from, request, head)
+    }
+
+    fn handle_batch(&self, from: NodeId, items: Vec<Item>, head: Incoming) -> Replies<'_> {
+        self.1.borrow_mut().push(Request::Batch(items.clone()));
+        if self.2.get() {
+            return stream::iter([(0, Reply::Refused(Refusal::Unknown("a test says so".into())))])
+                .boxed_local();
+        }
+        self.0.handle_batch(from, items, head)
     }
 
     fn generation(&self) -> u64 {
@@ -52,23 +60,18 @@ impl PeerHandler for Other {
     }
 }
 
-/// Both owners. The first knows the minor version of the second.
-fn owners(minor: u8) -> (Handler, Rc<Other>) {
+/// Both owners. The second speaks this peer protocol.
+fn owners(protocol: u8) -> (Handler, Rc<Other>) {
     let net = MemoryNet::new();
     let [first, second] = [1, 2].map(|number| node(number, document_of(&[("here", 2)]), &net));
     let member = crate::replica::Member {
         peer_address: ADDRESS.into(),
         status: Status::Alive,
         serves: true,
-        several: true,
-        parts: true,
-        lists_all: true,
-        keyed_digests: minor >= 5,
-        tree_leaves: minor >= 6,
         report: Report { generation: NOW, document: 1, held: Held::default() },
         process: (1, 1),
     };
-    let views = &first.coordinate.views;
+    let views = &first.worker.views;
     views.store(View { members: BTreeMap::from([(id(2), member)]), ..View::clone(&views.load()) });
     let (host, other) =
         (net.host("n2"), Rc::new(Other(second, RefCell::default(), Cell::new(false))));
@@ -76,7 +79,10 @@ fn owners(minor: u8) -> (Handler, Rc<Other>) {
     let share = Share { count: 16, bytes: 1 << 30 };
     let pressure =
         Pressure::new(Shares::new(share, share), Duration::from_secs(60), Arc::default());
-    let (me, limits) = (Me::new(Hello::blank(id(2), 1, 1)), ListenerLimits::default());
+    let (me, limits) = (
+        Me::new(Hello { protocol_max: protocol, ..Hello::blank(id(2), 1, 1) }),
+        ListenerLimits::default(),
+    );
     let listener = PeerListener::new(host, me, other.clone(), limits, Arc::default(), pressure);
     tokio::task::spawn_local(async move { listener.run(accepting).await });
     (first, other)
@@ -98,12 +104,12 @@ async fn store_on(handler: &Handler, writer: u64, value: &Bytes) {
 }
 
 async fn store_under(handler: &Handler, key: &TableKey, set: SiblingSet) {
-    handler.coordinate.replica.apply(key, set, NOW, Durability::Memory).await.unwrap();
+    handler.worker.replica.apply(key, set, NOW, Durability::Memory).await.unwrap();
 }
 
 /// Owners of today that hold the same.
 async fn equal_owners() -> (Handler, Rc<Other>) {
-    let (first, other) = owners(6);
+    let (first, other) = owners(2);
     store_on(&first, 9, &VALUE).await;
     store_on(&other.0, 9, &VALUE).await;
     (first, other)
@@ -119,15 +125,15 @@ async fn read(handler: &Handler) -> Result<GetOutcome, RequestError> {
     let PutRequest { caller, bucket, key, sloppy, .. } = put;
     let (r, deadline) = (Some(Level::All), Instant::now() + Duration::from_secs(60));
     let get = GetRequest { caller, bucket, key, r, sloppy, deadline };
-    handler.coordinate.get(get).await
+    handler.worker.get(get).await
 }
 
 #[tokio::test]
-async fn equal_copies_take_one_question_by_the_best_hash_that_both_know() {
-    for (minor, question) in VERSIONS {
+async fn equal_copies_take_one_question_in_either_protocol() {
+    for (protocol, question) in PROTOCOLS {
         for bytes in [1, 100_000] {
             let story = async {
-                let ((first, other), value) = (owners(minor), vec![7; bytes].into());
+                let ((first, other), value) = (owners(protocol), vec![7; bytes].into());
                 store_on(&first, 9, &value).await;
                 store_on(&other.0, 9, &value).await;
                 assert_eq!(siblings(&first).await, 1);
@@ -140,9 +146,9 @@ async fn equal_copies_take_one_question_by_the_best_hash_that_both_know() {
 
 #[tokio::test]
 async fn copies_that_differ_are_merged_whatever_the_question() {
-    for (minor, _) in VERSIONS {
+    for (protocol, _) in PROTOCOLS {
         let story = async {
-            let ((first, other), value) = (owners(minor), Bytes::from_static(b"v"));
+            let ((first, other), value) = (owners(protocol), Bytes::from_static(b"v"));
             store_on(&first, 8, &value).await;
             store_on(&other.0, 9, &value).await;
             assert_eq!(siblings(&first).await, 2);
@@ -155,7 +161,7 @@ async fn copies_that_differ_are_merged_whatever_the_question() {
 async fn an_owner_with_the_same_leaf_looks_nothing_up() {
     let story = async {
         let (first, other) = equal_owners().await;
-        let lookups = || other.0.coordinate.replica.store().stats().memtable_hits;
+        let lookups = || other.0.worker.replica.store().stats().memtable_hits;
         let before = lookups();
         assert_eq!(siblings(&first).await, 1);
         assert_eq!((lookups() - before, other.spared()), (0, 1));
@@ -164,7 +170,7 @@ async fn an_owner_with_the_same_leaf_looks_nothing_up() {
         store_under(&other.0, &neighbour, set_by(7, &VALUE)).await;
         assert_eq!(siblings(&first).await, 1);
         assert_eq!((lookups() - before, other.spared()), (1, 1));
-        assert_eq!(other.questions(), ["read_by_leaves"; 2]);
+        assert_eq!(other.questions(), ["batch"; 2]);
     };
     LocalSet::new().run_until(story).await;
 }
@@ -175,15 +181,15 @@ async fn a_leaf_in_doubt_counts_on_neither_side() {
         let story = async {
             let (first, other) = equal_owners().await;
             let doubting = if asking { &first } else { &other.0 };
-            let replica = &doubting.coordinate.replica;
-            let leaf = || replica.tree_leaves([key()].iter())[0].expect("it is not in doubt yet");
+            let replica = &doubting.worker.replica;
+            let leaf = || replica.tree_leaf(&key()).expect("it is not in doubt yet");
             // Its leaf is that of the other owner, though it holds one more value.
             let before = leaf();
             store_on(doubting, 8, &VALUE).await;
             replica.trees().tree().toggle(key().hash(), before ^ leaf());
             replica.trees().tree().doubt(Node { depth: 0, index: 0 });
             assert_eq!(siblings(&first).await, 2);
-            assert_eq!(other.questions()[0], "read_by_leaves");
+            assert_eq!(other.questions()[0], "batch");
             assert_eq!(other.spared(), 0);
         };
         LocalSet::new().run_until(story).await;
@@ -195,9 +201,9 @@ async fn what_an_owner_is_about_to_erase_is_not_confirmed_by_its_leaf() {
     let story = async {
         let (first, other) = equal_owners().await;
         let goes = Goes::Set(set_by(9, &VALUE).digest().0);
-        assert!(other.0.coordinate.replica.leaving().add(key(), goes));
+        assert!(other.0.worker.replica.leaving().add(key(), goes));
         let _ = read(&first).await;
-        assert_eq!((other.questions()[0], other.spared()), ("read_by_leaves", 0));
+        assert_eq!((other.questions()[0], other.spared()), ("batch", 0));
     };
     LocalSet::new().run_until(story).await;
 }
@@ -209,7 +215,7 @@ async fn beside_a_writer_a_digest_is_offered_only_with_its_own_leaf() {
     let story = async {
         let (first, other) = equal_owners().await;
         other.2.set(true);
-        let replica = &first.coordinate.replica;
+        let replica = &first.worker.replica;
         let (store, writers) = (replica.store().clone(), 9..50_000);
         let records: Vec<Bytes> = writers.map(|writer| record(writer).into()).collect();
         let written = records.clone();
@@ -226,14 +232,17 @@ async fn beside_a_writer_a_digest_is_offered_only_with_its_own_leaf() {
         }
         writer.join().unwrap();
 
-        let formed = first.coordinate.views.load().formed.clone().unwrap();
+        let formed = first.worker.views.load().formed.clone().unwrap();
         let pair = |record: &Bytes| {
             let leaf = replica.trees().digest(key().as_bytes(), record).unwrap().leaf();
-            (Hashing::Keyed(&formed.tree_key).of(record).unwrap().unwrap(), leaf)
+            (formed.digest(Record::set_bytes(record).unwrap()).unwrap(), leaf)
         };
         let leaves: BTreeMap<_, _> = records.iter().map(pair).collect();
         let offer = |request| match request {
-            Request::ReadByLeaves(offers) => offers.keys[0].1,
+            Request::Batch(items) => match items[0].operation {
+                Operation::ReadDigest(offer) => offer,
+                _ => None,
+            },
             _ => None,
         };
         let offers: Vec<_> = other.1.take().into_iter().filter_map(offer).collect();

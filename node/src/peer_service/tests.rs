@@ -2,22 +2,22 @@
 //! stamp: it is the coordinator's, not the forwarder's, that says whether it is too old, here and at everybody to
 //! whom it is passed on. A write that comes too late is not begun.
 
+use futures_util::StreamExt;
 use kvasir_core::hinted_handoff::Cap;
 use kvasir_core::id::ClusterId;
 use kvasir_core::quorum::Level;
 use kvasir_core::ring::{
-    BucketSettings, Document, Member, MemberState, NewCluster, Sealed, TokenSecret,
+    BucketSettings, Document, Durability, Member, MemberState, NewCluster, Sealed, TokenSecret,
 };
 use kvasir_core::version::{Actor, Context, Minter, Sibling, Stamp};
-use kvasir_storage::{MemoryDisk, NoObserver, Observer, Store, StoreOptions, Threads};
+use kvasir_storage::{MemoryDisk, NoObserver, Observer, Store, StoreOptions, TableKey, Threads};
 use tokio::task::LocalSet;
 
 use super::*;
-use crate::coordinator::{
-    Caller, Coordinator, DeleteRequest, GetRequest, KeyRequest, Learned, PutRequest,
-};
+use crate::coordinator::wire::Order;
+use crate::coordinator::{Caller, Coordinator, DeleteRequest, GetRequest, KeyRequest, PutRequest};
 use crate::peer::memory_net::MemoryNet;
-use crate::peer::{Class, Me, PeerStats, Peers, PoolLimits, Told};
+use crate::peer::{Class, Delta, Me, Operation, PeerStats, Peers, PoolLimits, Relay, Told};
 use crate::planted::Planted;
 use crate::replica::{Formed, Replica, StandIns, Trees, Views};
 use crate::world::Clock;
@@ -91,18 +91,20 @@ pub(super) fn node(number: u8, document: Document, net: &MemoryNet) -> Handler {
     let net = net.host(&format!("n{number}"));
     let me = Me::new(Hello::blank(id(number), 1, 1));
     let peers = Peers::new(net, me, PoolLimits::default(), Arc::new(PeerStats::default()), 1);
-    let coordinate = Rc::new(Coordinate {
+    let worker = Rc::new(Worker {
         replica: Arc::clone(&replica),
         views: Arc::new(Views::new(view)),
         standins: Arc::new(standins),
         peers: Rc::new(peers),
-        learned: Learned::new(Arc::default()),
-        turn: Rc::default(),
+        metrics: Arc::default(),
+        latencies: Rc::default(),
+        batcher: Rc::default(),
+        placements: Rc::default(),
         fetch: Rc::new(|_, _| {}),
         planted: Planted::default(),
     });
     Handler {
-        coordinate,
+        worker,
         control: ControlHandle::new().0,
         holder: Arc::new(Holder::new(replica, 1)),
         moving: Arc::new(Moving::new(1 << 20, None)),
@@ -141,7 +143,7 @@ async fn held(handler: &Handler, key: &str) -> SiblingSet {
     let hash = document();
     let hash = kvasir_core::ring::key_hash(hash.seed, b"b", key.as_bytes());
     let key = TableKey::new(hash, b"b", key.as_bytes());
-    handler.coordinate.replica.read(&key).await.expect("a sound disk")
+    handler.worker.replica.read(&key).await.expect("a sound disk")
 }
 
 #[tokio::test]
@@ -156,10 +158,9 @@ async fn a_relayed_write_of_an_old_generation_is_refused_and_passed_on_to_nobody
         let Reply::Relayed(told) = relayed(&handler, "late", NOW - 1).await else { panic!() };
         assert!(told.contains(&(id(1), Told::Stored)), "{told:?}");
         assert!(!held(&handler, "late").await.is_empty());
-        let (bucket, key) = (Bytes::from_static(b"b"), Bytes::from_static(b"late"));
-        let asked = ((&bucket, &key), (route(), NOW - 1), [id(2)]);
-        let plan = handler.coordinate.relaying(asked.0, asked.1, &asked.2).unwrap();
-        assert_eq!((plan.stamp, plan.view.generation), (NOW - 1, NOW));
+        let key = TableKey::new(0, b"b", b"late");
+        let plan = handler.worker.plan_relay(&key, route(), NOW - 1, &[id(2)]).unwrap();
+        assert_eq!((plan.generation, plan.view.generation), (NOW - 1, NOW));
     };
     local.run_until(story).await;
 }
@@ -194,10 +195,10 @@ async fn a_delete_whose_time_is_over_is_not_begun() {
         let handler = forwarder();
         let put = put(&Bytes::from_static(b"b"), &Bytes::from_static(b"k"));
         let PutRequest { caller, bucket, key, w, sloppy, durability, .. } = put.clone();
-        let token = Some(handler.coordinate.put(put).await.expect("one copy is enough").token);
+        let token = Some(handler.worker.put(put).await.expect("one copy is enough").token);
         let deadline = Instant::now();
         let delete = DeleteRequest { caller, bucket, key, token, w, sloppy, durability, deadline };
-        let late = handler.coordinate.delete(delete).await;
+        let late = handler.worker.delete(delete).await;
         assert!(late.as_ref().is_err_and(|error| !error.may_be_stored()), "{late:?}");
         assert_eq!(held(&handler, "k").await.view(0).groups.len(), 1, "the value is there");
     };
@@ -221,4 +222,42 @@ async fn of_what_was_handed_over_the_answer_to_a_read_only_tells() {
         }
     };
     local.run_until(story).await;
+}
+
+#[tokio::test]
+async fn each_item_of_a_batch_is_checked_by_itself() {
+    let scenario = async {
+        let handler = forwarder();
+        let set = SiblingSet::delta(
+            Context::new(),
+            Actor { tag: 9, serial: 0 }.dot(1),
+            Sibling::value(Stamp(1), "v"),
+        );
+        let item = |key: &str| Item {
+            key: TableKey::new(
+                kvasir_core::ring::key_hash(1, b"b", key.as_bytes()),
+                b"b",
+                key.as_bytes(),
+            ),
+            route: route(),
+            operation: Operation::Write(Delta {
+                set: set.encode().into(),
+                durability: Durability::Group,
+            }),
+        };
+        let stale = Item { route: Route { entry_hash: 0, ..route() }, ..item("stale") };
+        let misplaced = Item { key: TableKey::new(7, b"b", b"misplaced"), ..item("misplaced") };
+        let head = Incoming { deadline: soon(), class: Class::Data, route: None, generation: NOW };
+        let replies: Vec<_> =
+            handler.handle_batch(id(3), vec![stale, item("good"), misplaced], head).collect().await;
+        let refused = Reply::Refused(Refusal::stale(1));
+        assert_eq!(replies, [(0, refused.clone()), (2, refused), (1, Reply::Applied)]);
+        let replies: Vec<_> =
+            handler.handle_batch(id(9), vec![item("stranger")], head).collect().await;
+        assert_eq!(replies, [(0, Reply::Refused(Refusal::NotListed { epoch: 1 }))]);
+        for key in ["stale", "good", "stranger"] {
+            assert_eq!(held(&handler, key).await.is_empty(), key != "good", "{key}");
+        }
+    };
+    LocalSet::new().run_until(scenario).await;
 }

@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use kvasir_core::limits::{SIBLINGS_REFUSE, VALUE_HARD_MAX_BYTES};
 use kvasir_core::ring::Durability;
 use kvasir_core::version::{
@@ -18,7 +18,7 @@ use kvasir_storage::{Applied, Change, ReadError, Store, TableKey, Ticket, WriteE
 use super::disk_space::Room;
 use super::error::LocalError;
 use super::generation::Generation;
-use super::hashing::Hashing;
+
 use super::merkle_tree::Trees;
 use super::pending_erase::Leaving;
 use crate::planted::{Bug, Planted};
@@ -283,19 +283,25 @@ impl Replica {
         }
     }
 
-    /// The digest of what the engine found under a key; none where nothing is stored, or what is stored is about to be
-    /// erased by all owners.
+    /// As [`Self::found`], but the set is left encoded.
     ///
     /// # Errors
-    /// As [`Self::read`], but of a record only its head is looked at.
-    pub fn digest(
+    /// As [`Self::read`], but only the record's header is checked.
+    pub fn encoded_set(
         &self,
         key: &TableKey,
         found: Result<Option<Bytes>, ReadError>,
-        hash: Hashing<'_>,
-    ) -> Result<Option<[u8; 16]>, LocalError> {
-        let Some(record) = found? else { return Ok(None) };
-        Ok(hash.of(&record)?.filter(|_| !self.leaves(key, &record)))
+    ) -> Result<Bytes, LocalError> {
+        let Some(mut record) = found?.filter(|record| !self.leaves(key, record)) else {
+            return Ok(SiblingSet::new().encode().into());
+        };
+        match Record::set_bytes(&record) {
+            Some(set) => {
+                record.advance(record.len() - set.len());
+                Ok(record)
+            }
+            None => Ok(Record::decode(&record)?.set.encode().into()),
+        }
     }
 
     /// Whether what is stored under a key is about to be erased by all owners, and so offered to nobody.

@@ -16,10 +16,10 @@ use kvasir_storage::TableKey;
 use super::Replica;
 
 impl Replica {
-    /// The leaf of each key; none where it may not stand for what a read of the key would show.
-    pub fn tree_leaves<'a>(&self, keys: impl Iterator<Item = &'a TableKey>) -> Vec<Option<u64>> {
-        let counts = |key: &TableKey| self.store().is_observed(key) && !self.leaving().names(key);
-        let hashes: Vec<_> = keys.map(|key| counts(key).then(|| key.hash())).collect();
-        self.trees().tree().leaves(hashes)
+    /// The leaf of a key; none if it may not reflect what a read of the key would return.
+    pub fn tree_leaf(&self, key: &TableKey) -> Option<u64> {
+        let usable =
+            self.trees().is_on() && self.store().is_observed(key) && !self.leaving().names(key);
+        usable.then(|| self.trees().tree().trusted_leaf(key.hash()))?
     }
 }

@@ -11,7 +11,6 @@ pub mod compare;
 pub mod disk_space;
 mod error;
 pub mod generation;
-mod hashing;
 pub mod hint_store;
 pub mod hint_usage;
 pub mod local;
@@ -26,7 +25,6 @@ pub mod view;
 
 pub use error::LocalError;
 pub use generation::Generation;
-pub use hashing::Hashing;
 pub use hint_store::StandIns;
 pub use hint_usage::{Shelf, Shelves};
 pub use local::{Minted, Order, Replica, Writes};

@@ -25,7 +25,7 @@ use kvasir_core::merkle::TreeKey;
 use kvasir_core::reclaim::Report;
 use kvasir_core::ring::moves::{self, Admission, Condition, Holder, LocalCopy, Place};
 use kvasir_core::ring::{Partition, Ring, Sealed, Slot};
-use kvasir_core::version::TokenKey;
+use kvasir_core::version::{Record, TokenKey};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -40,16 +40,6 @@ pub struct Member {
     pub status: Status,
     /// It did not say that it serves no data.
     pub serves: bool,
-    /// It understands frames of several keys.
-    pub several: bool,
-    /// It can read keys with increments, fields or members.
-    pub parts: bool,
-    /// It can list all buckets at once.
-    pub lists_all: bool,
-    /// It makes digests by [`Hashing::Keyed`](super::Hashing).
-    pub keyed_digests: bool,
-    /// It compares copies by the leaves of the Merkle trees.
-    pub tree_leaves: bool,
     /// What it told last of its generation, its document and its fallback replicas.
     pub report: Report,
     /// Boot and nonce of the process that carries its id.
@@ -84,6 +74,11 @@ impl Formed {
         let token_key = TokenKey::new(document.token_secret.0);
         let tree_key = TreeKey::new(&document.token_secret.0);
         Self { ring: Ring::new(document), token_key, tree_key, inside: AtomicU64::new(0) }
+    }
+
+    /// The digest by which reads compare an encoded set; none if it is empty.
+    pub fn digest(&self, set: &[u8]) -> Option<[u8; 16]> {
+        (!Record::is_empty_set(set)).then(|| self.tree_key.digest(&[], set).0)
     }
 }
 
@@ -138,23 +133,6 @@ impl View {
         (!used).then_some(reason)
     }
 
-    /// A member of the cluster that cannot read keys with increments, fields or members yet. One that nobody here has
-    /// heard of takes part in nothing.
-    pub fn older(&self) -> Option<NodeId> {
-        self.behind(|member| member.parts)
-    }
-
-    /// A member of the cluster that cannot list all buckets yet.
-    pub fn before_0_4(&self) -> Option<NodeId> {
-        self.behind(|member| member.lists_all)
-    }
-
-    fn behind(&self, knows: fn(&Member) -> bool) -> Option<NodeId> {
-        let document = self.formed.as_ref()?.ring.document();
-        let older = self.members.iter().filter(|(_, member)| !knows(member));
-        older.map(|(node, _)| *node).find(|node| document.members.contains_key(node))
-    }
-
     /// Epoch of the newest document here; 0 without one.
     pub fn epoch(&self) -> u64 {
         self.formed.as_ref().map_or(0, |formed| formed.ring.epoch())
@@ -188,6 +166,22 @@ pub enum Duty {
 }
 
 impl View {
+    /// Checks that the local replica of a partition is open under this version of its entry.
+    ///
+    /// # Errors
+    /// [`OtherVersion`].
+    pub fn is_open(&self, route: Route) -> Result<(), OtherVersion> {
+        let ring = &self.formed.as_ref().ok_or(OtherVersion { epoch: 0 })?.ring;
+        if ring.version(route.partition) != Some((route.version, route.entry_hash)) {
+            return Err(OtherVersion { epoch: ring.epoch() });
+        }
+        if self.closed.contains(&route.partition) {
+            // The document that rebuilds the replica is already stored.
+            return Err(OtherVersion { epoch: ring.epoch() + 1 });
+        }
+        Ok(())
+    }
+
     /// Whether this node does what another asks of it by a version of the partition's entry: the rules are those that
     /// the models of moves are searched with (`kvasir_core::ring::moves`).
     ///
@@ -261,6 +255,12 @@ pub struct OtherVersion {
     pub epoch: u64,
 }
 
+impl From<OtherVersion> for Refusal {
+    fn from(other: OtherVersion) -> Self {
+        Self::stale(other.epoch)
+    }
+}
+
 /// The current view, shared by all threads of a node.
 #[derive(Debug)]
 pub struct Views {
@@ -283,7 +283,7 @@ impl Views {
     }
 
     /// Looks at the newest view. Cheaper than [`Self::load`], whose reference count all workers share.
-    pub fn peek<T>(&self, look: impl FnOnce(&View) -> T) -> T {
+    pub fn peek<T>(&self, look: impl FnOnce(&Arc<View>) -> T) -> T {
         look(&self.now.load())
     }
 
@@ -319,13 +319,7 @@ impl Views {
         loop {
             let view = self.now.load();
             let formed = view.formed.as_ref().ok_or(OtherVersion { epoch: 0 })?;
-            if formed.ring.version(partition) != Some((version, entry_hash)) {
-                return Err(OtherVersion { epoch: formed.ring.epoch() });
-            }
-            if view.closed.contains(&partition) {
-                // The document that begins the copy anew is stored already.
-                return Err(OtherVersion { epoch: formed.ring.epoch() + 1 });
-            }
+            view.is_open(Route { partition, version, entry_hash })?;
             let pass = Pass::enter(formed);
             let now = self.now.load();
             if now.formed.as_ref().is_some_and(|now| Arc::ptr_eq(now, formed)) {
@@ -334,15 +328,15 @@ impl Views {
         }
     }
 
-    /// Leave to work on every local copy by the newest document, with the view that it is in. None while this node
-    /// serves nothing, or begins anew in some partition.
+    /// One pass for all partitions for which the returned view [is open](View::is_open). None without a document.
     pub fn enter_all(&self) -> Option<(Arc<View>, Pass)> {
-        let formed = self.now.load().formed.clone()?;
-        let pass = Pass::enter(&formed);
-        let now = self.load();
-        let same = now.formed.as_ref().is_some_and(|now| Arc::ptr_eq(now, &formed));
-        let serves = now.closed.is_empty() && now.retired.is_none() && !now.left;
-        (same && serves).then_some((now, pass))
+        loop {
+            let pass = Pass::enter(self.now.load().formed.as_ref()?);
+            let now = self.load();
+            if now.formed.as_ref().is_some_and(|now| Arc::ptr_eq(now, &pass.0)) {
+                return Some((now, pass));
+            }
+        }
     }
 
     /// The epoch of the document in force, if by it the entry of a partition is another than this one.
@@ -446,11 +440,6 @@ pub(crate) mod tests {
             status,
             serves: true,
             report: Report { generation: 0, document: 0, held: Held::default() },
-            several: true,
-            parts: true,
-            lists_all: true,
-            keyed_digests: true,
-            tree_leaves: true,
             process: (5, 40),
         };
         let alive = listed(Status::Alive);

@@ -31,7 +31,7 @@ use crate::cluster::stale_data::{Finding, SetAside};
 use crate::cluster::tenures::Tenures;
 use crate::cluster::{Control, ControlHandle, IdentityError, generations, identity};
 use crate::config::{AccessConfig, Config, ConfigError};
-use crate::coordinator::{Coordinate, Learned};
+use crate::coordinator;
 use crate::edge::accept::Accepting;
 use crate::edge::access::Access;
 use crate::edge::access::failures::Port as Of;
@@ -414,13 +414,15 @@ impl Worker {
     /// Serves until the node drains, then finishes what is in flight. Must run inside a `LocalSet`.
     pub async fn run(self) {
         let Self { http, redis, peer, lending, shared, world } = self;
-        let coordinate = Rc::new(Coordinate {
+        let coordinate = Rc::new(coordinator::Worker {
             replica: shared.replica.clone(),
             standins: shared.standins.clone(),
             views: shared.views.clone(),
             peers: Rc::new(peers(&shared, &world)),
-            learned: Learned::new(shared.coordination.clone()),
-            turn: Rc::default(),
+            metrics: shared.coordination.clone(),
+            latencies: Rc::default(),
+            batcher: Rc::default(),
+            placements: Rc::default(),
             fetch: {
                 let control = shared.control.clone();
                 Rc::new(move |holder, epoch| control.pull(holder, epoch))
@@ -428,7 +430,7 @@ impl Worker {
             planted: world.planted,
         });
         let handler = Rc::new(Handler {
-            coordinate: coordinate.clone(),
+            worker: coordinate.clone(),
             control: shared.control.clone(),
             holder: shared.holder.clone(),
             moving: shared.moving.clone(),
@@ -487,10 +489,10 @@ impl Worker {
 /// What Redis clients of a worker meet: the coordinator, settings and memory of its client API.
 fn redis_port(
     shared: &Shared,
-    api: &Api<Coordinate>,
+    api: &Api<coordinator::Worker>,
     access: Access,
     address: &str,
-) -> Port<Coordinate> {
+) -> Port<coordinator::Worker> {
     let http = &shared.config.http;
     let (coordinator, buckets, gate, budget) = api.parts();
     let replica = shared.replica.clone();
@@ -512,7 +514,7 @@ fn redis_port(
     }
 }
 
-fn taking_over(shared: &Arc<Shared>, world: &World, coordinate: &Coordinate) -> Copying {
+fn taking_over(shared: &Arc<Shared>, world: &World, coordinate: &coordinator::Worker) -> Copying {
     let (dir, http) = (&shared.config.node.data_dir, shared.http_stats.clone());
     Copying {
         replica: coordinate.replica.clone(),
@@ -530,7 +532,7 @@ fn taking_over(shared: &Arc<Shared>, world: &World, coordinate: &Coordinate) -> 
 fn start_background_tasks(
     shared: &Arc<Shared>,
     world: &World,
-    coordinate: &Coordinate,
+    coordinate: &coordinator::Worker,
 ) -> Vec<tokio::task::JoinHandle<()>> {
     if shared.repairing.swap(true, Ordering::Relaxed) {
         return Vec::new();
@@ -541,6 +543,7 @@ fn start_background_tasks(
         standins: coordinate.standins.clone(),
         views: coordinate.views.clone(),
         peers: coordinate.peers.clone(),
+        batcher: coordinate.batcher.clone(),
         hints_max_age: shared.config.handoff.hints_max_age.0,
     };
     tasks.push(tokio::task::spawn_local(handoff_task.run()));

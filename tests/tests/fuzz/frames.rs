@@ -93,7 +93,17 @@ fn frames_in_any_pieces() {
         delta: bytes::Bytes::from_static(b"delta"),
         durability: kvasir_core::ring::Durability::Group,
     };
+    let batch = Request::Batch(vec![kvasir::peer::Item {
+        key: kvasir_storage::TableKey::new(1, b"bucket", b"key"),
+        route: kvasir::peer::Route {
+            partition: kvasir_core::ring::Partition { k: 1, index: 0 },
+            version: 1,
+            entry_hash: 2,
+        },
+        operation: kvasir::peer::Operation::ReadDigest(None),
+    }]);
     let seeds = vec![
+        encode(&header(FrameKind::Request), &batch.encode()).unwrap().to_vec(),
         hello.to_vec(),
         Goodbye::Busy.frame(Class::Data).to_vec(),
         encode(&header(FrameKind::Request), &request).unwrap().to_vec(),

@@ -6,6 +6,7 @@ mod all_buckets;
 mod anti_entropy;
 mod backup;
 mod backup_sequences;
+mod batching;
 mod buckets;
 mod chaos;
 mod datacenters;

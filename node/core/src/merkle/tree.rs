@@ -172,19 +172,15 @@ impl Tree {
         }
     }
 
-    /// Replaces each hash by its leaf, or by none where that is in doubt. Who finds a change in a leaf sees all that was
+    /// The leaf of a hash; none where that is in doubt. Who finds a change in a leaf sees all that was
     /// done before the change was brought.
-    pub fn leaves(&self, mut hashes: Vec<Option<u64>>) -> Vec<Option<u64>> {
+    pub fn trusted_leaf(&self, hash: u64) -> Option<u64> {
+        let (chunk, leaf) = self.leaf_of(hash);
         // Held throughout: drops and repairing change leaves and doubts in one step.
         let doubts = self.doubts();
-        let leaf = |hash| {
-            let (chunk, leaf) = self.leaf_of(hash);
-            let there = self.chunks[chunk].get();
-            (!doubts.chunks.contains(&(chunk as u32)))
-                .then(|| there.map_or(0, |chunk| chunk.leaves[leaf].load(Acquire)))
-        };
-        hashes.iter_mut().for_each(|hash| *hash = hash.and_then(leaf));
-        hashes
+        let trusted = !doubts.chunks.contains(&(chunk as u32));
+        trusted
+            .then(|| self.chunks[chunk].get().map_or(0, |chunk| chunk.leaves[leaf].load(Acquire)))
     }
 
     /// The sum of a subtree; one below the leaves counts as its leaf.

@@ -139,6 +139,17 @@ impl Speeds {
         all?.into_iter().max()
     }
 
+    /// Forgets a node's measurements if they are outdated.
+    pub fn expire(&mut self, node: NodeId, now_ms: u64) {
+        if self
+            .nodes
+            .get(&node)
+            .is_some_and(|speed| now_ms.saturating_sub(speed.last_ms) > STALE_MS)
+        {
+            self.nodes.remove(&node);
+        }
+    }
+
     /// Forgets who is no member any more.
     pub fn retain(&mut self, members: &BTreeSet<NodeId>) {
         self.nodes.retain(|node, _| members.contains(node));

@@ -14,5 +14,5 @@ pub mod tally;
 
 pub use hedging::{Budget, Speeds};
 pub use level::{Level, LevelError};
-pub use read_repair::{Repair, Replies};
+pub use read_repair::Replies;
 pub use tally::{Progress, Shortage, Tally};

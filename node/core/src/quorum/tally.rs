@@ -14,9 +14,11 @@
 //! Source: Dynamo (DeCandia et al. 2007) section 4.5 for the N/R/W counts and 4.6 for sloppy
 //! quorums; `each_quorum` and the local levels follow the usual reading for several data centers.
 
-use std::collections::BTreeMap;
+use std::ops::Range;
+use std::rc::Rc;
 
 use serde::{Deserialize, Serialize};
+use smallvec::{SmallVec, smallvec};
 
 use crate::id::NodeId;
 use crate::quorum::{Level, LevelError};
@@ -32,39 +34,30 @@ pub enum Progress {
     Failed,
 }
 
-/// What is known of one node's answer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// What is known of one node's answer, from worst to best.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Answer {
+    Failed,
     Outstanding,
     Acknowledged,
-    Failed,
 }
 
-/// One replica's place in the count: its owner, or both while it changes hands, and whoever was called
-/// to stand in for it, each after the one before had failed.
-#[derive(Debug, Clone)]
+/// One replica: its owner, or both owners while it moves.
+#[derive(Debug)]
 struct Slot {
     datacenter: usize,
-    owners: Vec<(NodeId, Answer)>,
-    stand_ins: Vec<(NodeId, Answer)>,
+    /// Indexes into [`Layout::owners`].
+    owners: Range<usize>,
 }
 
-impl Slot {
-    fn owners_did(&self) -> bool {
-        let acknowledged = |(_, answer): &(NodeId, Answer)| *answer == Answer::Acknowledged;
-        !self.owners.is_empty() && self.owners.iter().all(acknowledged)
-    }
-
-    fn acknowledged(&self) -> bool {
-        let stood_in = |(_, answer): &(NodeId, Answer)| *answer == Answer::Acknowledged;
-        self.owners_did() || self.stand_ins.iter().any(stood_in)
-    }
-
-    fn hopeless(&self) -> bool {
-        let failed = |(_, answer): &(NodeId, Answer)| *answer == Answer::Failed;
-        let owners = self.owners.is_empty() || self.owners.iter().any(failed);
-        owners && self.stand_ins.iter().all(failed)
-    }
+/// The part of a tally that responses do not change.
+#[derive(Debug)]
+struct Layout {
+    /// Each with the index of its slot.
+    owners: Vec<(NodeId, usize)>,
+    slots: Vec<Slot>,
+    needs: Vec<Need>,
+    quorum: bool,
 }
 
 /// A number of acknowledgements wanted within a scope.
@@ -93,15 +86,18 @@ pub struct Shortage {
 }
 
 /// The count of one request over the replicas of one key.
+///
+/// Cloning an empty tally and counting owners do not allocate, so the keys of a partition start from one template.
 #[derive(Debug, Clone)]
 pub struct Tally {
-    slots: Vec<Slot>,
-    /// Node -> index of its slot, for owners and stand-ins alike.
-    places: BTreeMap<NodeId, usize>,
-    needs: Vec<Need>,
-    /// Counted acknowledgements in order of arrival.
-    acks: Vec<NodeId>,
-    quorum: bool,
+    layout: Rc<Layout>,
+    /// Fallback nodes, each with the index of its slot.
+    fallbacks: Vec<(NodeId, usize)>,
+    /// Of the owners, then of the fallback nodes.
+    answers: SmallVec<[Answer; 16]>,
+    /// Indexes of the counted answers, in order of arrival.
+    acks: SmallVec<[u16; 8]>,
+    progress: Progress,
 }
 
 impl Tally {
@@ -133,50 +129,57 @@ impl Tally {
         names.sort_unstable();
         names.dedup();
         let mut slots = Vec::with_capacity(replicas.len());
-        let mut places = BTreeMap::new();
+        let mut owners: Vec<(NodeId, usize)> = Vec::with_capacity(replicas.len());
         let mut sizes = vec![0_u32; names.len()];
         for (nodes, name) in replicas {
             let datacenter = names.partition_point(|other| *other < name.as_ref());
             sizes[datacenter] += 1;
             for node in nodes {
-                if places.insert(*node, slots.len()).is_some() {
+                if owners.iter().any(|(other, _)| other == node) {
                     return Err(LevelError::ReplicaTwice(*node));
                 }
+                owners.push((*node, slots.len()));
             }
-            let owners = nodes.iter().map(|node| (*node, Answer::Outstanding)).collect();
-            slots.push(Slot { datacenter, owners, stand_ins: Vec::new() });
+            slots.push(Slot { datacenter, owners: owners.len() - nodes.len()..owners.len() });
         }
         let needs = needs(level, (&names, &sizes), local)?;
         let quorum = is_quorum(&needs, &sizes);
-        Ok(Self { slots, places, needs, acks: Vec::new(), quorum })
+        let mut tally = Self {
+            answers: smallvec![Answer::Outstanding; owners.len()],
+            layout: Rc::new(Layout { owners, slots, needs, quorum }),
+            fallbacks: Vec::new(),
+            acks: SmallVec::new(),
+            progress: Progress::NeedMore,
+        };
+        tally.recount();
+        Ok(tally)
     }
 
     /// Counts an acknowledgement. A second one of the same node changes nothing.
     pub fn ack(&mut self, node: NodeId) -> Result<Progress, LevelError> {
-        let slot = self.slot_of(node)?;
-        let before = slot.acknowledged();
-        let place = Self::place(slot, node);
-        let first = *place != Answer::Acknowledged;
-        *place = Answer::Acknowledged;
-        if first && !before && slot.acknowledged() {
-            let owners = slot.owners_did();
-            let counted: Vec<NodeId> = match owners {
-                true => slot.owners.iter().map(|(owner, _)| *owner).collect(),
-                false => vec![node],
-            };
-            self.acks.extend(counted);
+        let (index, slot) = self.find(node)?;
+        if self.answers[index] == Answer::Acknowledged {
+            return Ok(self.progress);
         }
-        Ok(self.progress())
+        let before = self.state(slot);
+        self.answers[index] = Answer::Acknowledged;
+        if before != Answer::Acknowledged && self.state(slot) == Answer::Acknowledged {
+            let owners = self.layout.slots[slot].owners.clone();
+            for counted in if owners.contains(&index) { owners } else { index..index + 1 } {
+                self.acks.push(counted as u16);
+            }
+        }
+        Ok(self.recount())
     }
 
     /// Notes that a node will not acknowledge: it refused, its link broke, or its time is up. An
     /// acknowledgement that was already counted stays.
     pub fn fail(&mut self, node: NodeId) -> Result<Progress, LevelError> {
-        let place = Self::place(self.slot_of(node)?, node);
-        if *place == Answer::Outstanding {
-            *place = Answer::Failed;
+        let (index, _) = self.find(node)?;
+        if self.answers[index] == Answer::Outstanding {
+            self.answers[index] = Answer::Failed;
         }
-        Ok(self.progress())
+        Ok(self.recount())
     }
 
     /// Lets `stand_in` answer in the place of `owner`. The two share one slot, so that both
@@ -186,65 +189,78 @@ impl Tally {
     /// Refused when `owner` is no owner here, when `stand_in` already has a place in this count,
     /// or when the owner has a stand-in that has not failed.
     pub fn stand_in(&mut self, owner: NodeId, stand_in: NodeId) -> Result<Progress, LevelError> {
-        let index = *self.places.get(&owner).ok_or(LevelError::NotCounted(owner))?;
-        let slot = &mut self.slots[index];
-        if slot.owners.iter().all(|(node, _)| *node != owner) {
+        let (index, slot) = self.find(owner)?;
+        if index >= self.layout.owners.len() {
             return Err(LevelError::NotCounted(owner));
         }
-        if self.places.contains_key(&stand_in)
-            || slot.stand_ins.iter().any(|(_, answer)| *answer != Answer::Failed)
+        if self.find(stand_in).is_ok()
+            || self.fallback_answers(slot).any(|answer| answer != Answer::Failed)
         {
             return Err(LevelError::ReplicaTwice(stand_in));
         }
-        slot.stand_ins.push((stand_in, Answer::Outstanding));
-        self.places.insert(stand_in, index);
-        Ok(self.progress())
+        self.fallbacks.push((stand_in, slot));
+        self.answers.push(Answer::Outstanding);
+        Ok(self.recount())
     }
 
     /// Where the request stands.
     pub fn progress(&self) -> Progress {
-        let mut done = true;
-        for need in &self.needs {
-            let (counted, open) = self.within(need);
-            if counted + open < need.required {
-                return Progress::Failed;
-            }
-            done &= counted >= need.required;
-        }
-        if done { Progress::Done } else { Progress::NeedMore }
+        self.progress
     }
 
     /// How many slots are counted.
     pub fn counted(&self) -> u32 {
-        self.slots.iter().filter(|slot| slot.acknowledged()).count() as u32
+        self.within(&Need { datacenter: None, required: 0 }).0
     }
 
-    /// The nodes whose acknowledgement counted, in order of arrival: owners, both of a slot that changes
-    /// hands, and stand-ins.
-    pub fn acks(&self) -> &[NodeId] {
-        &self.acks
+    /// The nodes whose acknowledgement counted, in order of arrival: owners, both of a slot that moves, and fallback nodes.
+    pub fn acks(&self) -> Vec<NodeId> {
+        self.acks
+            .iter()
+            .filter_map(|index| Some(self.nodes().nth(usize::from(*index))?.0))
+            .collect()
     }
 
     /// The owners among [`Tally::acks`], in order of arrival.
     pub fn owner_acks(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.acks.iter().copied().filter(|node| self.is_owner(*node))
+        self.acks.iter().filter_map(|index| Some(self.layout.owners.get(usize::from(*index))?.0))
     }
 
-    /// The stand-ins among [`Tally::acks`], in order of arrival.
+    /// The fallback nodes among [`Tally::acks`], in order of arrival.
     pub fn stand_in_acks(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.acks.iter().copied().filter(|node| !self.is_owner(*node))
+        let indexes = self
+            .acks
+            .iter()
+            .filter_map(|index| usize::from(*index).checked_sub(self.layout.owners.len()));
+        indexes.map(|index| self.fallbacks[index].0)
+    }
+
+    /// Whether a node has acknowledged, even if its slot does not count yet.
+    pub fn has_acked(&self, node: NodeId) -> bool {
+        self.find(node).is_ok_and(|(index, _)| self.answers[index] == Answer::Acknowledged)
+    }
+
+    /// Whether the slot of a node can no longer count without a new fallback node.
+    pub fn is_vacant(&self, node: NodeId) -> bool {
+        self.find(node).is_ok_and(|(_, slot)| self.state(slot) == Answer::Failed)
+    }
+
+    /// The first owner of the slot in which a node counts.
+    pub fn slot_owner(&self, node: NodeId) -> Option<NodeId> {
+        let (_, slot) = self.find(node).ok()?;
+        Some(self.layout.owners[self.layout.slots[slot].owners.start].0)
     }
 
     /// How many acknowledgements the level wants in all: the sum over data centers for
     /// `each_quorum`.
     pub fn required(&self) -> u32 {
-        self.needs.iter().map(|need| need.required).sum()
+        self.layout.needs.iter().map(|need| need.required).sum()
     }
 
     /// How many acknowledgements count towards the level: of each data center that it counts by itself at
     /// most as many as it wants there.
     pub fn towards(&self) -> u32 {
-        self.needs.iter().map(|need| self.within(need).0.min(need.required)).sum()
+        self.layout.needs.iter().map(|need| self.within(need).0.min(need.required)).sum()
     }
 
     /// The data centers that the level counts by themselves and in which it cannot be reached, by name; where
@@ -257,7 +273,7 @@ impl Tally {
             let (required, hope) = (need.required, if failed { open } else { 0 });
             (acks + hope < required).then_some(Shortage { datacenter, acks, required })
         };
-        self.needs.iter().filter_map(short).collect()
+        self.layout.needs.iter().filter_map(short).collect()
     }
 
     /// Whether the level still wants an acknowledgement where this node would be counted.
@@ -276,65 +292,86 @@ impl Tally {
     /// The first of `waiting` that has to be asked as well: with the answers of those in `asked` that have
     /// not failed the level would not be reached. None where it would, or where nobody waiting helps.
     pub fn next_to_ask(&self, asked: &[NodeId], waiting: &[NodeId]) -> Option<NodeId> {
-        let hoped = |slot: &&Slot| {
-            let asked = slot.owners.iter().any(|(node, _)| asked.contains(node));
-            slot.acknowledged() || (asked && !slot.hopeless())
+        let hoped = |slot: &usize| match self.state(*slot) {
+            Answer::Outstanding => {
+                let owners = &self.layout.owners[self.layout.slots[*slot].owners.clone()];
+                owners.iter().all(|(node, _)| asked.contains(node))
+            }
+            state => state == Answer::Acknowledged,
         };
         let short = |need: &Need| (self.scope(need).filter(hoped).count() as u32) < need.required;
         waiting.iter().copied().find(|node| self.any_need_of(*node, short))
     }
 
-    /// The nodes that have not answered yet, owners before stand-ins, in the order given.
+    /// The nodes that have not answered yet, owners before fallback nodes.
     pub fn outstanding(&self) -> Vec<NodeId> {
-        let owners = self.slots.iter().flat_map(|slot| slot.owners.iter().copied());
-        let stand_ins = self.slots.iter().flat_map(|slot| slot.stand_ins.iter().copied());
-        owners
-            .chain(stand_ins)
-            .filter(|(_, answer)| *answer == Answer::Outstanding)
-            .map(|(node, _)| node)
-            .collect()
+        let silent =
+            self.nodes().zip(&self.answers).filter(|(_, answer)| **answer == Answer::Outstanding);
+        silent.map(|((node, _), _)| *node).collect()
     }
 
     /// Whether any two requests at this level share a replica, in the whole or in one data center:
     /// then a read writes back what it merged before it answers, so that the next such read cannot
     /// see less.
     pub fn is_quorum(&self) -> bool {
-        self.quorum
+        self.layout.quorum
     }
 
-    fn scope(&self, need: &Need) -> impl Iterator<Item = &Slot> {
-        self.slots.iter().filter(move |slot| need.counts(slot))
+    fn recount(&mut self) -> Progress {
+        self.progress = Progress::Done;
+        for need in &self.layout.needs {
+            let (counted, open) = self.within(need);
+            if counted + open < need.required {
+                self.progress = Progress::Failed;
+                break;
+            }
+            if counted < need.required {
+                self.progress = Progress::NeedMore;
+            }
+        }
+        self.progress
+    }
+
+    /// A slot needs all of its owners, or any of its fallback nodes.
+    fn state(&self, slot: usize) -> Answer {
+        let owners = self.answers[self.layout.slots[slot].owners.clone()].iter().copied();
+        self.fallback_answers(slot).fold(owners.min().unwrap_or(Answer::Failed), Answer::max)
+    }
+
+    fn fallback_answers(&self, slot: usize) -> impl Iterator<Item = Answer> {
+        let indexes = self.fallbacks.iter().enumerate().filter(move |(_, (_, of))| *of == slot);
+        indexes.map(|(index, _)| self.answers[self.layout.owners.len() + index])
+    }
+
+    fn scope(&self, need: &Need) -> impl Iterator<Item = usize> {
+        (0..self.layout.slots.len()).filter(|slot| need.counts(&self.layout.slots[*slot]))
     }
 
     /// Slots within the scope of a need that are acknowledged, and those that still may be.
     fn within(&self, need: &Need) -> (u32, u32) {
         let (mut counted, mut open) = (0, 0);
-        for slot in self.scope(need) {
-            counted += u32::from(slot.acknowledged());
-            open += u32::from(!slot.acknowledged() && !slot.hopeless());
+        for state in self.scope(need).map(|slot| self.state(slot)) {
+            counted += u32::from(state == Answer::Acknowledged);
+            open += u32::from(state == Answer::Outstanding);
         }
         (counted, open)
     }
 
     fn any_need_of(&self, node: NodeId, holds: impl Fn(&Need) -> bool) -> bool {
-        let Some(&index) = self.places.get(&node) else { return false };
-        self.needs.iter().any(|need| need.counts(&self.slots[index]) && holds(need))
+        let Ok((_, slot)) = self.find(node) else { return false };
+        self.layout.needs.iter().any(|need| need.counts(&self.layout.slots[slot]) && holds(need))
     }
 
-    fn is_owner(&self, node: NodeId) -> bool {
-        let owns = |slot: &Slot| slot.owners.iter().any(|(owner, _)| *owner == node);
-        self.places.get(&node).is_some_and(|&index| owns(&self.slots[index]))
+    fn nodes(&self) -> impl Iterator<Item = &(NodeId, usize)> {
+        self.layout.owners.iter().chain(&self.fallbacks)
     }
 
-    fn slot_of(&mut self, node: NodeId) -> Result<&mut Slot, LevelError> {
-        let index = *self.places.get(&node).ok_or(LevelError::NotCounted(node))?;
-        Ok(&mut self.slots[index])
-    }
-
-    fn place(slot: &mut Slot, node: NodeId) -> &mut Answer {
-        let all = slot.owners.iter_mut().chain(&mut slot.stand_ins);
-        let found = all.into_iter().find(|(other, _)| *other == node);
-        &mut found.expect("the slot of a node names it").1
+    /// The indexes of a node's answer and of its slot.
+    fn find(&self, node: NodeId) -> Result<(usize, usize), LevelError> {
+        match self.nodes().enumerate().find(|(_, (other, _))| *other == node) {
+            Some((index, (_, slot))) => Ok((index, *slot)),
+            None => Err(LevelError::NotCounted(node)),
+        }
     }
 }
 

@@ -286,9 +286,9 @@ fn a_slot_with_two_owners_counts_when_both_stored() {
     let mut tally = Tally::over(Level::Quorum, &slots, "a").unwrap();
     tally.ack(node(1)).unwrap();
     assert_eq!(tally.ack(node(4)), Ok(Progress::NeedMore), "the new one alone is not the slot");
-    assert_eq!((tally.acks(), tally.counted()), (&[node(1)][..], 1));
+    assert_eq!((&tally.acks()[..], tally.counted()), (&[node(1)][..], 1));
     assert_eq!(tally.ack(node(3)), Ok(Progress::Done));
-    assert_eq!((tally.acks(), tally.counted()), (&[node(1), node(3), node(4)][..], 2));
+    assert_eq!((&tally.acks()[..], tally.counted()), (&[node(1), node(3), node(4)][..], 2));
     assert_eq!(tally.owner_acks().count(), 3);
     // Either of the two failing loses the slot, unless somebody stands in for it.
     for lost in [3, 4] {

@@ -15,7 +15,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::check::MAX_BUCKETS;
 use super::document::{BucketSettings, Document, Durability, Mode};
 use super::names::BucketName;
-use crate::id::NodeId;
+
 use crate::quorum::Level;
 
 /// Longest life that a bucket may give its values, in seconds: one hundred years.
@@ -98,16 +98,6 @@ pub enum BucketRefused {
         asked: u32,
         /// All copies, over all data centers.
         copies: u32,
-    },
-    /// A member may be too old for the mode.
-    #[error(
-        "node {node} runs version {version}, which does not support the mode `redis`. try: \
-         upgrade every node to 0.2 or newer"
-    )]
-    Unready {
-        node: NodeId,
-        /// What it said, if anything.
-        version: String,
     },
     /// The life of values is out of bounds.
     #[error("`ttl` is {0} seconds; it must be from 1 to {TTL_MAX_SECONDS}, or null for no expiry")]

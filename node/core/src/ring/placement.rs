@@ -4,7 +4,7 @@
 //! owners first, then the owners of the following partitions, each node once, and last the members
 //! that own nothing: the order in which stand-ins are looked for.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::consistent_hash::key_hash;
 use super::document::{Document, DocumentHash, Owner, PartitionEntry, Sealed};
@@ -16,6 +16,8 @@ use crate::id::NodeId;
 pub struct Ring {
     document: Sealed,
     partitions: Vec<Prepared>,
+    /// Each member's number within its data center, by id.
+    ordinals: BTreeMap<NodeId, u32>,
 }
 
 /// One partition, ready.
@@ -47,7 +49,19 @@ impl Ring {
             hash: entry.entry_hash(),
         });
         let partitions = prepared.collect();
-        Self { document, partitions }
+        let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
+        let ordinals = document.members.iter().map(|(node, member)| {
+            (*node, *counts.entry(&member.datacenter).and_modify(|count| *count += 1).or_default())
+        });
+        let ordinals = ordinals.collect();
+        Self { document, partitions, ordinals }
+    }
+
+    /// A sort key for choosing among equally good members. It is the same for all partitions, so that a node's requests
+    /// share few frames, and rotated for each `from`, so that the load is even.
+    pub fn preference(&self, from: NodeId, to: NodeId) -> u32 {
+        let ordinal = |node| self.ordinals.get(&node).copied().unwrap_or(0);
+        ordinal(to).wrapping_sub(ordinal(from))
     }
 
     /// The document behind it.

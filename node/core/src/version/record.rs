@@ -80,18 +80,9 @@ impl Record {
         }
     }
 
-    /// The digest of the set in a stored record, made of its bytes as they stand there; none where it knows of no write.
-    ///
-    /// # Errors
-    /// The bytes do not begin as a record does. Whether the set can be read is not looked at.
-    pub fn digest<T>(
-        record: &[u8],
-        hash: impl FnOnce(&[u8]) -> T,
-    ) -> Result<Option<T>, CodecError> {
-        match Self::set_bytes(record) {
-            Some(set) => Ok((set.len() > EMPTY_SET_BYTES).then(|| hash(set))),
-            None => Self::decode(record).map(|record| Some(hash(&record.set.encode()))),
-        }
+    /// Whether an encoded set knows of no write.
+    pub fn is_empty_set(set: &[u8]) -> bool {
+        set.len() <= EMPTY_SET_BYTES
     }
 
     fn read(mut reader: Reader<'_>) -> Result<Self, CodecError> {

@@ -73,11 +73,6 @@ impl What {
     pub fn looks(&self) -> bool {
         matches!(self, Self::Look | Self::Parts(..))
     }
-
-    /// Whether versions before 0.3 know it.
-    pub fn is_old(&self) -> bool {
-        matches!(self, Self::Look | Self::Set(..) | Self::Delete | Self::Write(..) | Self::Live(_))
-    }
 }
 
 /// One step of a change.

@@ -5,7 +5,7 @@ use super::rules::{Bounds, Level, Weakness};
 use super::scenario::Scenario;
 use super::world::*;
 use kvasir_core::explore::Model;
-use kvasir_core::quorum;
+
 use kvasir_core::ring::moves::{Admission, Condition, Fate, Holder, LocalCopy, Place, admit, copy};
 
 /// One step, for traces.
@@ -157,9 +157,7 @@ impl Moves {
             Level::Quorum => None,
             Level::Local(dc) => Some(dc),
         };
-        let needed = quorum::Level::majority(version.size(datacenter) as u32) as usize;
-        let scope = version.slots.iter().filter(|(dc, _)| datacenter.is_none_or(|d| d == *dc));
-        scope.filter(|(_, place)| counts(place)).count() >= needed
+        version.is_quorum(datacenter, counts)
     }
 }
 

@@ -4,6 +4,8 @@
 //! Versions are numbered as they are written down, and an arrow leads to a higher number, so that
 //! the number stands for the epoch. From a version with several arrows the driver takes any one.
 
+use kvasir_core::id::NodeId;
+use kvasir_core::quorum::{Level, Progress, Tally};
 use kvasir_core::ring::moves::{Holder, Place, Slots};
 
 /// No more nodes than this.
@@ -18,6 +20,8 @@ pub struct Version {
     pub next: Vec<Next>,
     /// Per node the slot that names it.
     seats: [Option<usize>; NODES],
+    /// For all data centers, then for each: which sets of slots (as bits) the coordinator's tally accepts as a quorum.
+    quorums: Vec<Vec<bool>>,
 }
 
 /// An arrow.
@@ -47,7 +51,24 @@ impl Version {
             slots.iter().position(|(_, place)| place.holders().any(|h| usize::from(h.node) == node))
         };
         let seats = std::array::from_fn(seat);
-        Self { slots, next: Vec::new(), seats }
+        let replicas = slots
+            .iter()
+            .zip(1..)
+            .map(|((dc, _), id)| (NodeId::from_bytes([id; 16]), dc.to_string()));
+        let replicas: Vec<_> = replicas.collect();
+        let accepts = |level, local: u8, set: usize| {
+            let mut tally =
+                Tally::new(level, &replicas, &local.to_string()).expect("a level that can be met");
+            let mut acks = replicas.iter().enumerate().filter(|(slot, _)| set >> slot & 1 == 1);
+            acks.any(|(_, (node, _))| tally.ack(*node) == Ok(Progress::Done))
+        };
+        let local = (0..=slots.iter().map(|(dc, _)| *dc).max().unwrap_or(0))
+            .map(|dc| (Level::LocalQuorum, dc));
+        let levels = [(Level::Quorum, 0)].into_iter().chain(local);
+        let quorums = levels
+            .map(|(level, dc)| (0..1 << slots.len()).map(|set| accepts(level, dc, set)).collect())
+            .collect();
+        Self { slots, next: Vec::new(), seats, quorums }
     }
 
     /// The place of the slot that names the node.
@@ -60,9 +81,14 @@ impl Version {
         self.slots.iter().map(|(_, place)| place).find(|place| place.is_moving())
     }
 
-    /// Slots in the data center, or all.
-    pub fn size(&self, datacenter: Option<u8>) -> usize {
-        self.slots.iter().filter(|(dc, _)| datacenter.is_none_or(|wanted| wanted == *dc)).count()
+    /// Whether the slots that count are a quorum of one data center, or of all.
+    pub fn is_quorum(&self, datacenter: Option<u8>, counts: impl Fn(&Place<u8>) -> bool) -> bool {
+        let set = self
+            .slots
+            .iter()
+            .rev()
+            .fold(0, |set, (_, place)| set << 1 | usize::from(counts(place)));
+        self.quorums[datacenter.map_or(0, |dc| usize::from(dc) + 1)][set]
     }
 }
 

@@ -1,19 +1,18 @@
-//! Batching of concurrent Redis commands from all clients of one worker.
+//! Groups the concurrent Redis commands of a worker's clients by key.
 //!
-//! The first command opens a batch, and commands read in the same event loop iteration join it.
-//! Batches therefore grow with load and add no delay without it. Commands on one key are applied in
-//! order as one write, whichever client sent them. Each client gets its replies as soon as its own
-//! keys are done.
+//! The commands on one key are applied in order as one write, whichever client sent them, so a hot key costs one quorum
+//! round per batch. Each client gets its replies as soon as its own keys are done.
 //!
 //! A value counts towards the memory limit for unread replies as soon as it is read. At the limit,
 //! the value is dropped and its command rejected, so a batch uses no more memory than separate
 //! requests.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use kvasir_core::version::{Step, Told};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -21,6 +20,7 @@ use tokio::time::Instant;
 use super::codec::Answer;
 use super::command::Planned;
 use crate::backpressure::{Permit, Unread};
+use crate::batcher::{self, Batcher};
 use crate::coordinator::{Caller, Coordinator, Few, KeysRequest, RequestError};
 use crate::edge::admission::Gate;
 
@@ -31,7 +31,7 @@ const KEYS_MAX: usize = 128;
 pub struct Gather<C> {
     coordinator: Rc<C>,
     gate: Gate,
-    waiting: RefCell<BTreeMap<Bytes, Batch>>,
+    batcher: Rc<Batcher>,
 }
 
 #[derive(Default)]
@@ -75,7 +75,7 @@ struct Command {
 impl<C: Coordinator + 'static> Gather<C> {
     /// Nothing waits yet.
     pub fn new(coordinator: Rc<C>, gate: Gate) -> Rc<Self> {
-        Rc::new(Self { coordinator, gate, waiting: RefCell::default() })
+        Rc::new(Self { coordinator, gate, batcher: Rc::default() })
     }
 
     /// Runs commands that a client sent together; one answer for each. What they show is counted in `shown`. What was begun
@@ -89,46 +89,44 @@ impl<C: Coordinator + 'static> Gather<C> {
     ) -> Vec<Answer> {
         let (reply, answers) = oneshot::channel();
         let client = Client::new(shown.clone(), (reply, permit));
-        self.join(bucket, commands, client, deadline);
+        self.batcher.submit(
+            commands,
+            |pending: &Pending<C>, _| pending.bucket == *bucket,
+            || Pending {
+                gather: self.clone(),
+                bucket: bucket.clone(),
+                deadline,
+                batch: Batch::default(),
+            },
+            |pending, commands| pending.batch.add(commands, client),
+        );
         answers.await.unwrap_or_default()
     }
+}
 
-    /// Adds commands to the batch that has not begun, or begins one.
-    fn join(
-        self: &Rc<Self>,
-        bucket: &Bytes,
-        commands: Vec<Planned>,
-        client: Client,
-        deadline: Instant,
-    ) {
-        let (this, bucket) = (self.clone(), bucket.clone());
-        let mut waiting = self.waiting.borrow_mut();
-        let batch = waiting.entry(bucket.clone()).or_default();
-        let is_first = batch.clients.is_empty();
-        batch.add(commands, client);
-        if batch.keys.len() >= KEYS_MAX {
-            if let Some(batch) = waiting.remove(&bucket) {
-                tokio::task::spawn_local(this.work(bucket, batch, deadline));
-            }
-        } else if is_first {
-            // It has its turn after all clients whose commands have arrived by now.
-            tokio::task::spawn_local(async move {
-                let batch = this.waiting.borrow_mut().remove(&bucket);
-                if let Some(batch) = batch {
-                    this.work(bucket, batch, deadline).await;
-                }
-            });
-        }
+/// A batch with what it needs to run.
+struct Pending<C> {
+    gather: Rc<Gather<C>>,
+    bucket: Bytes,
+    deadline: Instant,
+    batch: Batch,
+}
+
+impl<C: Coordinator + 'static> batcher::Batch for Pending<C> {
+    fn is_full(&self) -> bool {
+        self.batch.keys.len() >= KEYS_MAX
     }
 
-    async fn work(self: Rc<Self>, bucket: Bytes, batch: Batch, deadline: Instant) {
-        let Batch { keys, origins, clients, .. } = batch;
-        let clients = RefCell::new(clients);
-        let request = KeysRequest { caller: Caller::Nobody, bucket, keys, deadline };
-        let tell = |at: usize, outcome| {
-            told(&mut clients.borrow_mut(), &origins[at], outcome, &self.gate);
-        };
-        self.coordinator.keys(request, &tell).await;
+    fn run(self: Box<Self>) -> LocalBoxFuture<'static, ()> {
+        let Self { gather, bucket, deadline, batch: Batch { keys, origins, clients, .. } } = *self;
+        Box::pin(async move {
+            let clients = RefCell::new(clients);
+            let request = KeysRequest { caller: Caller::Nobody, bucket, keys, deadline };
+            let tell = |at: usize, outcome| {
+                told(&mut clients.borrow_mut(), &origins[at], outcome, &gather.gate)
+            };
+            gather.coordinator.keys(request, &tell).await;
+        })
     }
 }
 

@@ -19,7 +19,7 @@ use super::command::Planned;
 use super::info::About;
 use super::stats::RedisStats;
 use crate::backpressure::{Permit, Unread};
-use crate::coordinator::{Coordinator, RequestError, needs_0_3};
+use crate::coordinator::{Coordinator, RequestError};
 use crate::edge::access::Access;
 use crate::edge::admission::{Gate, TurnedAway, several};
 use crate::edge::http::body::Budget;
@@ -183,7 +183,7 @@ impl<C: Coordinator + 'static> Port<C> {
         });
         let within = (self.deadline(), shown);
         let mut answers = match sent {
-            Sent::Pipeline => self.at_once(&bucket, &mut commands, within),
+            Sent::Pipeline => self.at_once(&bucket, &mut commands, shown),
             Sent::Transaction => Vec::new(),
         };
         if !commands.is_empty() {
@@ -208,7 +208,7 @@ impl<C: Coordinator + 'static> Port<C> {
         &self,
         bucket: &Bytes,
         commands: &mut Vec<Planned>,
-        (deadline, shown): (Instant, &Rc<Unread>),
+        shown: &Rc<Unread>,
     ) -> Vec<Answer> {
         let mut keys = 0;
         let reads = commands.iter().take_while(|command| {
@@ -220,7 +220,7 @@ impl<C: Coordinator + 'static> Port<C> {
             return Vec::new();
         }
         let (mut steps, mut told) = (reads.iter().flat_map(|command| &command.steps), Vec::new());
-        self.coordinator.look_at_once(bucket, &mut steps, deadline, &mut |one| {
+        self.coordinator.read_cached(bucket, &mut steps, &mut |one| {
             // A batch refuses what there is no room for.
             let fits = one.bytes() == 0 || self.gate.has_room_to_tell();
             if fits {
@@ -267,19 +267,6 @@ impl<C: Coordinator + 'static> Port<C> {
             }
             _ => None,
         })
-    }
-
-    /// Refuses by its name what a node of the cluster could not read yet.
-    ///
-    /// # Errors
-    /// There is such a node.
-    pub fn known_to_all(&self, name: &str, command: &Planned) -> Result<(), Answer> {
-        if command.steps.iter().all(|(_, step)| step.what.is_old()) {
-            return Ok(());
-        }
-        let name = format!("the data type used by {}", name.to_ascii_uppercase());
-        let older = self.coordinator.older();
-        older.map_or(Ok(()), |node| Err(Answer::Error(format!("ERR {}", needs_0_3(&name, node)))))
     }
 
     /// Counts an answer.

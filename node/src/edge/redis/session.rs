@@ -160,7 +160,7 @@ impl Session {
             Run::Keys(plan) => Ok(match plan(args, (port.wall_ms)()) {
                 Ok(planned) => {
                     self.may(port, command.name, &planned)?;
-                    port.known_to_all(command.name, &planned)?;
+
                     Queued::Keys(command.name, planned)
                 }
                 Err(answer) => Queued::Wrong(answer),

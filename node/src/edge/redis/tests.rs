@@ -12,6 +12,7 @@ use kvasir_core::access::token::SecretHash;
 use kvasir_core::access::{Grant, Rights, Rules, User};
 use kvasir_core::admin_api::{BucketAnswer, BucketList};
 use kvasir_core::id::NodeId;
+
 use kvasir_core::merkle::Node;
 use kvasir_core::ring::{BucketName, RestoreLock, SettingsChange};
 use kvasir_core::version::{Step, Told};
@@ -39,11 +40,7 @@ use crate::edge::http::buckets::{Buckets, SettingsError};
 use crate::remote::{Remote, Shown};
 
 /// A store that takes everything, and in which no key is. Only at once, keys that begin with `near` hold their names.
-#[derive(Default)]
-struct Empty {
-    /// A node that cannot read all that this one writes.
-    older: Cell<Option<NodeId>>,
-}
+struct Empty;
 
 impl Coordinator for Empty {
     fn get(&self, _: GetRequest) -> LocalBoxFuture<'_, Result<GetOutcome, RequestError>> {
@@ -58,15 +55,10 @@ impl Coordinator for Empty {
         async { Err(RequestError::NotFormed) }.boxed_local()
     }
 
-    fn older(&self) -> Option<NodeId> {
-        self.older.get()
-    }
-
-    fn look_at_once(
+    fn read_cached(
         &self,
         _: &Bytes,
         steps: &mut dyn Iterator<Item = &(Bytes, Step)>,
-        _: Instant,
         tell: &mut dyn FnMut(Told) -> bool,
     ) {
         for (key, _) in steps.take_while(|(key, _)| key.starts_with(b"near")) {
@@ -129,13 +121,13 @@ fn port(rules: Option<Rules>) -> Port<Empty> {
     let share = Share { count: 100, bytes: usize::MAX };
     let counted = Arc::new(PressureStats::default());
     let pressure = Pressure::new(Shares::new(share, share), Duration::from_millis(300), counted);
-    let (coordinator, gate) = (Rc::new(Empty::default()), Gate::new(pressure, u64::MAX));
+    let (coordinator, gate) = (Rc::new(Empty), Gate::new(pressure, u64::MAX));
     Port {
         gather: Gather::new(coordinator.clone(), gate.clone()),
         coordinator,
         gate,
         access: Access::new(true, rules, false).on(Of::Redis, "127.0.0.1:6379"),
-        buckets: Rc::new(Empty::default()),
+        buckets: Rc::new(Empty),
         known: Cell::new(u16::MAX),
         making: Mutex::default(),
         timeout: Duration::from_secs(5),
@@ -222,27 +214,6 @@ fn only_many_reads_that_nothing_stands_before_are_answered_at_once() {
         talk.port.gate = Gate::new(talk.port.gate.pressure().clone(), 4);
         let said = talk.say(&format!("{seven}GET near")).await;
         assert_eq!(said.matches("near").count(), 1, "the first fills the memory for answers");
-    });
-}
-
-#[test]
-fn what_an_older_node_cannot_read_is_refused_by_name() {
-    run(async {
-        let mut talk = Talk::new(None);
-        talk.port.coordinator.older.set(Some(NodeId::from_bytes([2; 16])));
-        for line in ["INCR a", "HSET a f 1", "SADD a b", "HGETALL a"] {
-            let said = talk.say(line).await;
-            let name = line.split(' ').next().unwrap();
-            assert!(
-                said.starts_with(&format!(
-                    "-ERR the data type used by {name} cannot be read by node 0202"
-                )),
-                "{said}"
-            );
-        }
-        talk.says(&[("SET a 1", "+OK"), ("EXPIRE a 5", ":1")]).await;
-        talk.port.coordinator.older.set(None);
-        talk.says(&[("SADD a b", ":0"), ("HGETALL a", "*0")]).await;
     });
 }
 

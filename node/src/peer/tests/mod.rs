@@ -1,5 +1,6 @@
 //! Two nodes and less in virtual time: calls, faults, refusals, bounds, ends.
 
+mod batches;
 mod calls;
 mod pressed;
 mod refusals;
@@ -13,7 +14,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, join_all};
+use futures_util::stream::FuturesUnordered;
 use kvasir_core::id::{ClusterId, NodeId};
 use kvasir_core::ring::{Durability, Partition};
 use proptest::prelude::*;
@@ -58,6 +61,13 @@ struct Echo {
 impl PeerHandler for Echo {
     fn carries_its_id(&self, hello: &Hello) -> bool {
         self.listed.borrow().get(&hello.node).is_none_or(|start| *start == hello.start)
+    }
+
+    fn handle_batch(&self, from: NodeId, items: Vec<Item>, head: Incoming) -> Replies<'_> {
+        let each = items.into_iter().enumerate().map(|(index, item)| {
+            self.handle(from, v1::single(item), head).map(move |reply| (index, reply))
+        });
+        Box::pin(each.collect::<FuturesUnordered<_>>())
     }
 
     fn only_tells(&self, reply: &Reply) -> bool {

@@ -60,7 +60,9 @@ proptest! {
         prop_assert_eq!(&Record::decode(&bytes).unwrap(), &record);
         prop_assert_eq!(&Record::decode_shared(&bytes.into()).unwrap(), &record);
         let digest = (!record.set.is_empty()).then(|| record.set.digest());
-        prop_assert_eq!(Record::digest(&record.encode(), crate::version::Digest::of), Ok(digest));
+        let stored = record.encode();
+        let stored = Record::set_bytes(&stored).filter(|set| !Record::is_empty_set(set));
+        prop_assert_eq!(stored.map(crate::version::Digest::of), digest);
         let bytes = record.set.encode();
         prop_assert_eq!(&SiblingSet::decode(&bytes).unwrap(), &record.set);
         prop_assert_eq!(&SiblingSet::decode_shared(&bytes.into()).unwrap(), &record.set);

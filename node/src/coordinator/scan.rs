@@ -1,8 +1,6 @@
 //! One partition of a list: as many of its owners as the level needs say what they hold from a place on.
 //!
-//! The story is that of a read (`get`), with pages in the place of sets: the next owner is asked when one
-//! fails, all others when those that were asked are slow, stand-ins in the seats of owners that are given
-//! up. With values, one of them sends its sets and the others shapes.
+//! It works like a read, with pages instead of records. If values are wanted, one replica sends them and the others shapes.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -11,18 +9,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvasir_core::id::NodeId;
 use kvasir_core::list::{Listed, Page, Place, Row, merge, name};
-use kvasir_core::quorum::{Level, Tally};
+use kvasir_core::quorum::Level;
 use kvasir_core::ring::Partition;
 use kvasir_core::version::{CodecError, Shape, SiblingSet};
 use tokio::time::Instant;
 
-use super::error::{RequestError, reached};
-use super::fanout::Answers;
+use super::error::RequestError;
+
 use super::plan::Plan;
+use super::quorum::{Event, Quorum, Stop};
 use super::request::{GetRequest, ListRequest};
 use super::route;
-use super::seats::{LOOK, Seats};
-use super::worker::Coordinate;
+use super::worker::Worker;
 use crate::peer::{Refusal, Reply, Request, Scan, Scanned};
 use crate::replica::{LocalError, scan};
 
@@ -37,8 +35,8 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// How the partitions of one list are looked at.
 #[derive(Clone, Copy)]
-pub(super) struct Sweep<'a> {
-    pub this: &'a Coordinate,
+pub(super) struct Scanner<'a> {
+    pub worker: &'a Worker,
     pub request: &'a ListRequest,
     pub level: Level,
     pub sloppy: bool,
@@ -64,7 +62,7 @@ struct Seen {
     sets: Vec<(Place, SiblingSet)>,
 }
 
-impl Sweep<'_> {
+impl Scanner<'_> {
     /// What a partition holds from a place on, and by which plan it was asked: a newer one where the
     /// owners changed meanwhile.
     pub async fn piece(
@@ -76,8 +74,9 @@ impl Sweep<'_> {
         let (mut plan, mut tries) = (Rc::new(plan), 1);
         loop {
             let error = match self.gather(&plan, from, rows).await {
-                Err(error @ RequestError::QuorumNotReached { .. }) => error,
-                Err(error) => return Err(error),
+                Err(Stop::Failed(error @ RequestError::QuorumNotReached { .. })) => error,
+                Err(Stop::Replan(epoch)) => RequestError::Moved { epoch },
+                Err(Stop::Failed(error)) => return Err(error),
                 Ok(found) => return Ok((plan, found)),
             };
             let again = Instant::now() + PAUSE;
@@ -86,63 +85,52 @@ impl Sweep<'_> {
             }
             tries += 1;
             tokio::time::sleep_until(again).await;
-            let view = self.this.views.load();
+            let view = self.worker.views.load();
             let formed = view.formed.as_ref().ok_or(RequestError::NotFormed)?;
             let partition = formed.ring.document().partition_of(from.hash);
-            plan = Rc::new(Plan::of_partition(view.clone(), &plan.bucket, partition)?);
+            plan = Rc::new(self.worker.plan_partition(
+                view.clone(),
+                &self.request.bucket,
+                partition,
+            )?);
         }
     }
 
-    /// Asks owners, and stand-ins in their seats, until the level is reached; merges what they hold.
-    async fn gather(
-        self,
-        plan: &Rc<Plan>,
-        from: &Place,
-        rows: usize,
-    ) -> Result<Found, RequestError> {
-        let deadline = self.request.deadline;
-        let mut tally = plan.read_tally(self.level)?;
-        let mut seats = Seats::open(plan, self.sloppy);
-        let mut answers: Answers<Seen> = Answers::until(deadline);
-        let (waiting, asked) = (self.this.learned.order(plan), Vec::new());
-        let mut asking = Asking { sweep: self, plan, from, rows, waiting, asked, whole: None };
-        asking.enough(&tally, &answers);
-        let (mut seen, mut failures) = (Vec::new(), Vec::new());
-        let (mut hurried, mut wake) = (false, Instant::now() + PATIENCE);
-        loop {
-            for node in seats.call(&mut tally)? {
-                asking.send(node, true, &answers);
-            }
-            match reached(&tally, false) {
-                Ok(true) => return Ok(found(seen, tally.stand_in_acks().count())),
-                Ok(false) => {}
-                Err(error) => return Err(RequestError::shared(&failures, false).unwrap_or(error)),
-            }
-            match answers.next(deadline.min(wake)).await {
-                Some((node, Ok(page))) => {
-                    tally.ack(node)?;
+    /// Asks replicas until the level is reached; merges what they hold.
+    async fn gather(self, plan: &Rc<Plan>, from: &Place, rows: usize) -> Result<Found, Stop> {
+        let (worker, now) = (self.worker, Instant::now());
+        let options = plan.read_options(Some(self.level), Some(self.sloppy), self.request.deadline);
+        let candidates = (worker.latencies.readers(plan, now), now + PATIENCE);
+        let mut quorum =
+            Quorum::select(&worker.views, plan, plan.read_tally(self.level)?, options, candidates);
+        // The replica that was asked for the values.
+        let (mut source, mut seen) = (None, Vec::new());
+        while !quorum.is_reached() {
+            match quorum.next().await? {
+                Event::Ask(node) | Event::AskFallback(node) => {
+                    let scan = Scan {
+                        bucket: self.request.bucket.clone(),
+                        prefix: self.request.prefix.clone(),
+                        from: from.clone(),
+                        values: self.request.values && *source.get_or_insert(node) == node,
+                        stand_in: plan.owner(node).is_none(),
+                        rows: rows as u32,
+                        bytes: PIECE_BYTES,
+                    };
+                    let (worker, plan) = (worker.clone(), plan.clone());
+                    quorum.responder().spawn(node, async move {
+                        worker.scan_there(&plan, node, scan, options.deadline).await
+                    });
+                }
+                Event::Response(node, page) => {
+                    quorum.tally.ack(node)?;
                     seen.push(page);
                 }
-                Some((node, Err(why))) => {
-                    tally.fail(node)?;
-                    seats.failed(node, &why);
-                    failures.push(why);
-                    asking.whole = asking.whole.filter(|whole| *whole != node);
-                    asking.enough(&tally, &answers);
-                }
-                None if Instant::now() >= deadline => {
-                    return Err(RequestError::late(&tally, false));
-                }
-                None => {
-                    if std::mem::replace(&mut hurried, true) {
-                        seats.look(&self.this.views.load(), &mut tally)?;
-                    } else {
-                        asking.hurry(&tally, &answers);
-                    }
-                    wake = Instant::now() + LOOK;
-                }
+                Event::Failed { node, .. } => source = source.filter(|source| *source != node),
+                Event::Waiting => source = None,
             }
         }
+        Ok(found(seen, quorum.tally.stand_in_acks().count()))
     }
 
     /// The set behind a shape: out of what owners sent, else by a read of the key.
@@ -164,7 +152,7 @@ impl Sweep<'_> {
             sloppy: Some(self.sloppy),
             deadline: self.request.deadline,
         };
-        Ok(route::get(self.this, request).await?.set)
+        Ok(route::get(self.worker, request).await?.set)
     }
 }
 
@@ -179,63 +167,7 @@ fn found(seen: Vec<Seen>, standins: usize) -> Found {
     Found { keys, next, sets, answered, standins: standins as u32 }
 }
 
-/// The replicas of one piece: who is asked next, and for what.
-struct Asking<'a> {
-    sweep: Sweep<'a>,
-    plan: &'a Rc<Plan>,
-    from: &'a Place,
-    rows: usize,
-    waiting: Vec<NodeId>,
-    asked: Vec<NodeId>,
-    /// Who was asked for its sets and has not failed.
-    whole: Option<NodeId>,
-}
-
-impl Asking<'_> {
-    /// Asks as many as it takes if all of them answer, beside those that were asked and have not failed.
-    fn enough(&mut self, tally: &Tally, answers: &Answers<Seen>) {
-        while let Some(next) = tally.next_to_ask(&self.asked, &self.waiting) {
-            self.ask(next, answers);
-        }
-    }
-
-    /// Asks all others that the level may still want, one of them for its sets: the one that was to send
-    /// them may be the slow one.
-    fn hurry(&mut self, tally: &Tally, answers: &Answers<Seen>) {
-        self.whole = None;
-        while let Some(next) = self.waiting.iter().copied().find(|node| tally.wants(*node)) {
-            self.ask(next, answers);
-        }
-    }
-
-    fn ask(&mut self, node: NodeId, answers: &Answers<Seen>) {
-        self.waiting.retain(|other| *other != node);
-        self.asked.push(node);
-        self.send(node, false, answers);
-    }
-
-    fn send(&mut self, node: NodeId, stand_in: bool, answers: &Answers<Seen>) {
-        let request = self.sweep.request;
-        let values = request.values && self.whole.is_none();
-        if values {
-            self.whole = Some(node);
-        }
-        let scan = Scan {
-            bucket: request.bucket.clone(),
-            prefix: request.prefix.clone(),
-            from: self.from.clone(),
-            values,
-            stand_in,
-            rows: self.rows as u32,
-            bytes: PIECE_BYTES,
-        };
-        let (this, plan) = (self.sweep.this.clone(), self.plan.clone());
-        let deadline = request.deadline;
-        answers.ask(node, async move { this.scan_there(&plan, node, scan, deadline).await });
-    }
-}
-
-impl Coordinate {
+impl Worker {
     /// One replica's page, checked: what cannot be a page is a failure of that replica.
     async fn scan_there(
         &self,
@@ -249,7 +181,7 @@ impl Coordinate {
         let scanned = if node == plan.view.me {
             let scanned = self.scan_here(scan, partition, deadline).await;
             // A fence does not wait for a page: it counts if no newer version came meanwhile.
-            self.enter(plan)?;
+            self.check(plan)?;
             scanned.map_err(|e| failed(e.to_string()))?
         } else {
             match self.call(plan, node, Request::Scan(scan), deadline).await? {

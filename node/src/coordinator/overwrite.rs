@@ -9,40 +9,36 @@ use std::rc::Rc;
 use kvasir_core::version::Stamp;
 
 use super::error::RequestError;
-use super::plan::Plan;
-use super::worker::Coordinate;
-use super::write::{Asked, Written};
-use super::{calm, get};
+use super::plan::{Options, Plan};
+use super::read::read;
+use super::worker::Worker;
+use super::write::{self, Written};
 use crate::replica::Order;
 
 /// Writes one key.
 pub(super) async fn write(
-    this: &Coordinate,
+    worker: &Worker,
     plan: &Rc<Plan>,
-    order: Order,
-    asked: Asked,
+    order: &mut Order,
+    options: Options,
 ) -> Result<Written, RequestError> {
-    if order.over.is_none() {
-        return calm::write(this, plan, order, asked).await;
-    }
-    let stored = match calm::write(this, plan, order.clone(), asked).await {
+    let stored = match write::write(worker, plan, order, options).await {
         Err(RequestError::HoldsParts { may_be_stored }) => may_be_stored,
         done => return done,
     };
-    let written = Box::pin(exactly(this, plan, order, asked)).await;
+    let written = Box::pin(exactly(worker, plan, order.clone(), options)).await;
     written.map_err(|error| if stored { error.after(1) } else { error })
 }
 
 async fn exactly(
-    this: &Coordinate,
+    worker: &Worker,
     plan: &Rc<Plan>,
     Order { mut context, writes, .. }: Order,
-    asked: Asked,
+    options: Options,
 ) -> Result<Written, RequestError> {
-    let Asked { level, sloppy, deadline, .. } = asked;
-    let read = get::merged(this, plan, level.quorum(), sloppy, deadline).await?.set;
+    let read = read(worker, plan, options.quorum()).await?.set;
     context.join(read.context());
     let above = read.top().map_or(Stamp::default(), |(_, newest)| newest.stamp);
-    let writes = writes.above(above, this.replica.key_now_ms());
-    calm::write(this, plan, Order { context, writes, over: None }, asked).await
+    let writes = writes.above(above, worker.replica.key_now_ms());
+    write::write(worker, plan, &mut Order { context, writes, over: None }, options).await
 }

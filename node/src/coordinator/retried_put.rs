@@ -12,20 +12,20 @@ use kvasir_core::version::{Life, Payload, Sibling, Stamp};
 use tokio::time::Instant;
 
 use super::error::RequestError;
-use super::plan::Plan;
+
 use super::request::{GetRequest, PutRequest};
 use super::route;
-use super::worker::Coordinate;
+use super::worker::Worker;
 
 /// The same put, with the names of the equal values that a quorum knows of in its context.
 ///
 /// # Errors
 /// It could not be coordinated here, or its token cannot be read. Nothing was applied.
 pub(super) async fn covering(
-    this: &Coordinate,
+    worker: &Worker,
     mut request: PutRequest,
 ) -> Result<PutRequest, RequestError> {
-    let plan = Plan::for_client(this.views.load(), &request.bucket, &request.key)?;
+    let plan = worker.plan(&request.bucket, &request.key)?;
     if plan.last_write_wins() {
         return Ok(request);
     }
@@ -38,14 +38,14 @@ pub(super) async fn covering(
         sloppy: request.sloppy,
         deadline: now + request.deadline.saturating_duration_since(now) / 2,
     };
-    let found = match route::get(this, read).await {
+    let found = match route::get(worker, read).await {
         Ok(found) => found.set,
         Err(error) => {
             tracing::debug!(%error, "cannot read the first attempt of a retried put; writing anyway");
             return Ok(request);
         }
     };
-    let stamp = Stamp::from_millis(this.replica.now_ms());
+    let stamp = Stamp::from_millis(worker.replica.now_ms());
     let life = request.life.or(plan.settings.ttl.map(|s| Life::Lasts(s.saturating_mul(1_000))));
     let payload =
         Payload::Value { bytes: request.value.clone(), content_type: request.content_type.clone() };

@@ -14,10 +14,11 @@ use kvasir_core::quorum::{Level, Progress, Tally};
 use kvasir_core::version::SiblingSet;
 use tokio::time::Instant;
 
-use super::fanout::{Answers, Held};
-use super::hedge::PATIENCE;
+use super::fetch::{Fetch, Version};
+use super::inbox::{Inbox, Response};
+use super::latency::SLOW;
 use super::plan::Plan;
-use super::worker::Coordinate;
+use super::worker::Worker;
 
 /// Most owners of which every choice is tried.
 const OWNERS_MAX: usize = 8;
@@ -26,7 +27,7 @@ const ROUNDS: u32 = 3;
 
 /// The best answer that needs nothing to be stored, and how many owners hold it.
 pub(super) async fn held_by_enough(
-    this: &Coordinate,
+    worker: &Worker,
     plan: &Rc<Plan>,
     found: SiblingSet,
     level: Level,
@@ -38,21 +39,27 @@ pub(super) async fn held_by_enough(
         })
     };
     let reads = |nodes: &[NodeId]| enough(plan.read_tally(level).ok(), nodes);
-    let stores = |nodes: &[NodeId]| enough(plan.tally(level).ok(), nodes);
+    let stores = |nodes: &[NodeId]| enough(plan.write_tally(level).ok(), nodes);
     // Who is silent does not keep the others' answer back. If they have none without it, it is asked again, for at most
     // half of the time that is left.
     let last = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
-    let mut answers: Answers<Held> = Answers::until(last);
-    let mut silent: BTreeSet<NodeId> = plan.readers().iter().map(|owner| owner.node).collect();
+    let inbox = Inbox::new(last);
+    let mut silent: BTreeSet<NodeId> = plan.readers().map(|owner| owner.node).collect();
     let (mut sets, mut chosen) = (Vec::new(), None);
     for round in 0..ROUNDS {
-        silent.iter().for_each(|node| this.send_read(plan, *node, true, &answers));
-        let until = last.min(Instant::now() + PATIENCE * (1 << round));
+        for &node in &silent {
+            match node == plan.view.me {
+                true => _ = worker.fetch_local(plan, inbox.responder()).await,
+                false => worker.send(plan, node, Fetch::Record, inbox.responder()),
+            }
+        }
+        let until = last.min(Instant::now() + SLOW * (1 << round));
         while !silent.is_empty()
-            && let Some((node, said)) = answers.next(until).await
+            && let Some((node, response)) = inbox.next(until).await
         {
-            if silent.remove(&node)
-                && let Ok(Held::Set(set)) = said
+            if let Response::Done(result) = response
+                && silent.remove(&node)
+                && let Ok(Version { set: Some(set), .. }) = result
             {
                 sets.push((node, set));
             }

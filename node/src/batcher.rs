@@ -1,0 +1,165 @@
+//! Batching: groups what a worker's tasks submit in one iteration of its event loop.
+//!
+//! The first item opens a window, which closes when every task that is ready has run. Batches therefore grow with load and add
+//! no delay without it. While they keep growing, the sockets are polled again for more.
+//!
+//! A batch does not wait for the previous one to complete: that cost 2 to 4% more CPU time.
+
+use std::any::Any;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use futures_util::future::LocalBoxFuture;
+
+/// How often the sockets are polled again while each poll brings more.
+const POLLS_MAX: usize = 3;
+
+/// Items that are processed together.
+pub trait Batch: Any {
+    /// Whether it should start without waiting for the window to close.
+    fn is_full(&self) -> bool {
+        false
+    }
+
+    /// Processes the items, in a task of its own.
+    fn run(self: Box<Self>) -> LocalBoxFuture<'static, ()>;
+}
+
+/// The batches that have not started.
+#[derive(Default)]
+pub struct Batcher {
+    batches: RefCell<Vec<Box<dyn Batch>>>,
+    is_open: Cell<bool>,
+    /// An item joined an existing batch since the last poll.
+    grew: Cell<bool>,
+}
+
+impl Batcher {
+    /// Adds an item to the first batch of its type that `accepts` it, or to a new one.
+    pub fn submit<B: Batch, T>(
+        self: &Rc<Self>,
+        item: T,
+        accepts: impl Fn(&B, &T) -> bool,
+        new: impl FnOnce() -> B,
+        add: impl FnOnce(&mut B, T),
+    ) {
+        if !self.is_open.replace(true) {
+            tokio::task::spawn_local(self.clone().close());
+        }
+        let mut batches = self.batches.borrow_mut();
+        let found = batches.iter_mut().enumerate().find_map(|(index, batch)| {
+            let batch: &mut dyn Any = &mut **batch;
+            Some((index, batch.downcast_mut::<B>().filter(|batch| accepts(batch, &item))?))
+        });
+        let index = if let Some((index, batch)) = found {
+            self.grew.set(true);
+            add(batch, item);
+            index
+        } else {
+            let mut batch = new();
+            add(&mut batch, item);
+            batches.push(Box::new(batch));
+            batches.len() - 1
+        };
+        if batches[index].is_full() {
+            tokio::task::spawn_local(batches.remove(index).run());
+        }
+    }
+
+    async fn close(self: Rc<Self>) {
+        let mut polls = 0;
+        while self.grew.take() && polls < POLLS_MAX && !self.batches.borrow().is_empty() {
+            polls += 1;
+            tokio::task::yield_now().await;
+        }
+        self.is_open.set(false);
+        for batch in self.batches.take() {
+            tokio::task::spawn_local(batch.run());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    struct Sum {
+        even: bool,
+        numbers: Vec<u32>,
+        out: Rc<RefCell<Vec<Vec<u32>>>>,
+    }
+
+    impl Batch for Sum {
+        fn run(self: Box<Self>) -> LocalBoxFuture<'static, ()> {
+            async move { self.out.borrow_mut().push(self.numbers) }.boxed_local()
+        }
+    }
+
+    #[tokio::test]
+    async fn items_of_one_window_and_kind_form_one_batch() {
+        let work = async {
+            let (batcher, out) = (Rc::new(Batcher::default()), Rc::new(RefCell::new(Vec::new())));
+            let begun = Rc::new(Cell::new(0));
+            for number in 0..5 {
+                let (batcher, out, begun) = (batcher.clone(), out.clone(), begun.clone());
+                tokio::task::spawn_local(async move {
+                    let even = number % 2 == 0;
+                    let new = || {
+                        begun.set(begun.get() + 1);
+                        Sum { even, numbers: Vec::new(), out }
+                    };
+                    batcher.submit(
+                        number,
+                        |b: &Sum, _| b.even == even,
+                        new,
+                        |b, number| b.numbers.push(number),
+                    );
+                });
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+            assert_eq!(*out.borrow(), [vec![0, 2, 4], vec![1, 3]]);
+            assert_eq!(begun.get(), 2);
+        };
+        tokio::task::LocalSet::new().run_until(work).await;
+    }
+
+    /// How large the batches are, where so many requests come from one look at the sockets to the next.
+    async fn sizes(arrivals: &[u32]) -> Vec<usize> {
+        let (batcher, out) = (Rc::new(Batcher::default()), Rc::new(RefCell::new(Vec::new())));
+        let work = async {
+            for &count in arrivals {
+                for number in 0..count {
+                    let new = || Sum { even: true, numbers: Vec::new(), out: out.clone() };
+                    batcher.submit(
+                        number,
+                        |_, _| true,
+                        new,
+                        |batch, number| batch.numbers.push(number),
+                    );
+                }
+                tokio::task::yield_now().await;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        };
+        tokio::task::LocalSet::new().run_until(work).await;
+        out.take().iter().map(Vec::len).collect()
+    }
+
+    #[tokio::test]
+    async fn a_lone_request_waits_for_nobody() {
+        assert_eq!(sizes(&[1, 1, 1]).await, [1, 1, 1]);
+    }
+
+    #[tokio::test]
+    async fn several_take_along_what_came_meanwhile() {
+        assert_eq!(sizes(&[2, 1, 1]).await, [4]);
+        assert_eq!(sizes(&[2, 0, 1]).await, [2, 1]);
+    }
+
+    #[tokio::test]
+    async fn requests_that_never_pause_keep_no_batch_from_beginning() {
+        assert_eq!(sizes(&[2; 2 * (1 + POLLS_MAX)]).await, [2 * (1 + POLLS_MAX); 2]);
+    }
+}

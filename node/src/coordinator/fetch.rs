@@ -1,0 +1,146 @@
+//! Reads a key from one replica, local or remote.
+
+use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvasir_core::id::NodeId;
+use kvasir_core::version::SiblingSet;
+use kvasir_storage::ReadError;
+use tokio::time::{Instant, timeout_at};
+
+use super::inbox::{Responder, Response};
+use super::latency::SLOW;
+use super::outbox::{Envelope, Message};
+use super::plan::Plan;
+use super::worker::Worker;
+use crate::peer::{Offer, Operation, Refusal, Reply};
+
+/// What a replica holds under a key.
+pub(super) struct Version {
+    /// None if it holds nothing.
+    pub digest: Option<[u8; 16]>,
+    /// None if only the digest was requested.
+    pub set: Option<SiblingSet>,
+}
+
+impl Version {
+    fn decode(plan: &Plan, set: &Bytes) -> Result<Self, Refusal> {
+        let failed = |error| Refusal::ReadFailed(format!("cannot decode the record: {error}"));
+        Ok(Self {
+            digest: plan.formed.digest(set),
+            set: Some(SiblingSet::decode_shared(set).map_err(failed)?),
+        })
+    }
+}
+
+/// What a peer is asked for.
+pub(super) enum Fetch {
+    Record,
+    Digest(Option<Offer>),
+    Fallback,
+}
+
+impl Message for Fetch {
+    type Response = Version;
+
+    fn operation(&self, _: Duration) -> Operation {
+        match self {
+            Self::Record => Operation::Read,
+            Self::Digest(offer) => Operation::ReadDigest(*offer),
+            Self::Fallback => Operation::ReadFallback,
+        }
+    }
+
+    fn complete(sent: Envelope<Self>, _: &Worker, node: NodeId, reply: Result<Reply, Refusal>) {
+        let version = reply.and_then(|reply| match (reply, sent.message) {
+            (Reply::Set(set), _) => Version::decode(&sent.plan, &set),
+            (Reply::Digest(digest), Self::Digest(_)) => Ok(Version { digest, set: None }),
+            (other, _) => Err(other.unexpected()),
+        });
+        sent.responder.respond(node, version);
+    }
+
+    fn on_send(worker: &Worker, node: NodeId, _: Duration) -> Option<Duration> {
+        worker.latencies.hedges.borrow_mut().earn();
+        Some(worker.latencies.hedge_delay(node))
+    }
+
+    /// The budget counts frames: hedging only some keys of a pipeline would not make it faster.
+    fn on_overdue<'a>(
+        waiting: impl Iterator<Item = &'a mut Envelope<Self>>,
+        worker: &Worker,
+        node: NodeId,
+    ) {
+        let mut waiting = waiting.filter(|sent| sent.responder.is_awaited()).peekable();
+        let allowed = waiting.peek().is_some() && worker.latencies.hedges.borrow_mut().spend();
+        let counter =
+            if allowed { &worker.metrics.hedged } else { &worker.metrics.hedges_withheld };
+        for sent in waiting {
+            counter.fetch_add(1, Relaxed);
+            if allowed {
+                sent.responder.send(node, Response::Hedge);
+            }
+        }
+    }
+
+    fn record_latency(worker: &Worker, node: NodeId, took: Duration) {
+        worker.latencies.record_read(node, took);
+    }
+}
+
+impl Worker {
+    /// Reads the local replica. Returns the offer that saves peers their lookup, which is worth a short wait for the disk.
+    pub(super) async fn fetch_local(
+        &self,
+        plan: &Rc<Plan>,
+        responder: Responder<Version>,
+    ) -> Option<Offer> {
+        let leaf = self.replica.tree_leaf(&plan.key);
+        let found = match self.replica.store().get(&plan.key).try_take() {
+            Ok(found) => found,
+            Err(mut ticket) => {
+                let until = responder.deadline.min(Instant::now() + SLOW);
+                let Ok(found) = Box::pin(timeout_at(until, &mut ticket)).await else {
+                    let (worker, plan) = (self.clone(), plan.clone());
+                    responder.spawn(plan.view.me, async move {
+                        worker.local_version(&plan, ticket.await)
+                    });
+                    return None;
+                };
+                found
+            }
+        };
+        let version = self.local_version(plan, found);
+        let digest = version.as_ref().ok().and_then(|version| version.digest);
+        responder.respond(plan.view.me, version);
+        let offer = Offer { leaf: leaf?, digest: digest? };
+        (self.replica.tree_leaf(&plan.key) == leaf).then_some(offer)
+    }
+
+    fn local_version(
+        &self,
+        plan: &Plan,
+        found: Result<Option<Bytes>, ReadError>,
+    ) -> Result<Version, Refusal> {
+        self.check(plan)?;
+        Version::decode(plan, &self.replica.encoded_set(&plan.key, found)?)
+    }
+
+    /// Reads a fallback replica, which may be on this node.
+    pub(super) fn fetch_fallback(
+        &self,
+        plan: &Rc<Plan>,
+        node: NodeId,
+        responder: Responder<Version>,
+    ) {
+        if node != plan.view.me {
+            return self.send(plan, node, Fetch::Fallback, responder);
+        }
+        let (standins, plan) = (self.standins.clone(), plan.clone());
+        responder.spawn(node, async move {
+            Version::decode(&plan, &standins.read(&plan.key).await?.encode().into())
+        });
+    }
+}

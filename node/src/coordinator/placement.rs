@@ -1,0 +1,142 @@
+//! The replicas of one partition, as one view of the cluster shows them. Computed once and shared by the partition's keys.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use kvasir_core::hinted_handoff::Fallbacks;
+use kvasir_core::id::NodeId;
+use kvasir_core::quorum::{Level, LevelError, Tally};
+use kvasir_core::ring::{Partition, Seat};
+use smallvec::SmallVec;
+
+use super::error::RequestError;
+use crate::peer::Route;
+use crate::replica::{Formed, View};
+
+/// A few nodes: three in each of two data centers need no allocation.
+pub(super) type Nodes = SmallVec<[NodeId; 6]>;
+
+/// A node that stores the partition's writes.
+#[derive(Debug)]
+pub struct Owner {
+    pub node: NodeId,
+    pub datacenter: String,
+    /// In another data center than this node.
+    pub remote: bool,
+    /// See [`View::rank`]: 0 is healthy.
+    pub health: u8,
+    /// It serves reads.
+    pub reads: bool,
+    /// It is the source or the target of a move; both must store a write for it to count.
+    pub moving: bool,
+    /// It counts for writes, but may lack earlier ones.
+    pub rebuilding: bool,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct Placement {
+    pub view: Arc<View>,
+    pub formed: Arc<Formed>,
+    /// Sent with each message, so that replicas notice a stale coordinator.
+    pub route: Route,
+    /// The local data center first, and in each the preferred nodes first.
+    pub owners: Vec<Owner>,
+    /// Empty tallies by level, and whether they count reads.
+    tallies: RefCell<Vec<((Level, bool), Tally)>>,
+}
+
+impl Placement {
+    /// # Errors
+    /// The view has no such partition.
+    pub(super) fn new(view: Arc<View>, partition: Partition) -> Result<Self, RequestError> {
+        let formed = view.formed.clone().ok_or(RequestError::NotFormed)?;
+        let ring = &formed.ring;
+        let (version, entry_hash) =
+            ring.version(partition).ok_or_else(|| RequestError::NotServing {
+                reason: "the cluster document names no owner of this key".to_string(),
+            })?;
+        let mut owners = Vec::new();
+        for slot in ring.seats(partition) {
+            owners.extend(slot.writers.iter().map(|&node| Owner {
+                node,
+                datacenter: slot.datacenter.clone(),
+                remote: slot.datacenter != view.datacenter,
+                health: if node == view.me { 0 } else { view.rank(node) },
+                reads: slot.reader == Some(node),
+                moving: slot.writers.len() > 1,
+                rebuilding: slot.reader.is_none(),
+            }));
+        }
+        owners.sort_by_cached_key(|owner| {
+            (owner.remote.then(|| owner.datacenter.clone()), ring.preference(view.me, owner.node))
+        });
+        let route = Route { partition, version, entry_hash };
+        Ok(Self { view, formed, route, owners, tallies: RefCell::default() })
+    }
+
+    pub(super) fn owner(&self, node: NodeId) -> Option<&Owner> {
+        self.owners.iter().find(|owner| owner.node == node)
+    }
+
+    pub(super) fn readers(&self) -> impl Iterator<Item = &Owner> {
+        self.owners.iter().filter(|owner| owner.reads)
+    }
+
+    /// Whether this node has a replica that serves reads, and so may coordinate writes.
+    pub(super) fn owns(&self) -> bool {
+        self.owner(self.view.me).is_some_and(|owner| owner.reads)
+    }
+
+    /// N.
+    pub(super) fn replicas(&self) -> u32 {
+        self.formed.ring.seats(self.route.partition).len() as u32
+    }
+
+    /// The epoch since which a node has held its replica.
+    pub(super) fn tenure(&self, node: NodeId) -> Option<u64> {
+        self.formed.ring.document().entry(self.route.partition)?.tenure(node)
+    }
+
+    /// Whether a member is in another data center than this node.
+    pub(super) fn is_remote(&self, node: NodeId) -> bool {
+        let member = || {
+            self.formed
+                .ring
+                .document()
+                .members
+                .get(&node)
+                .map(|member| member.datacenter != self.view.datacenter)
+        };
+        self.owner(node).map(|owner| owner.remote).or_else(member).unwrap_or(false)
+    }
+
+    /// The healthy nodes that may hold fallback replicas.
+    pub(super) fn fallbacks(&self) -> Fallbacks {
+        Fallbacks::new(&self.formed.ring, self.route.partition, |node| self.view.rank(node) == 0)
+    }
+
+    /// An empty tally for a write.
+    pub(super) fn write_tally(&self, level: Level) -> Result<Tally, LevelError> {
+        self.tally(level, false)
+    }
+
+    /// An empty tally for a read.
+    pub(super) fn read_tally(&self, level: Level) -> Result<Tally, LevelError> {
+        self.tally(level, true)
+    }
+
+    fn tally(&self, level: Level, reads: bool) -> Result<Tally, LevelError> {
+        let mut tallies = self.tallies.borrow_mut();
+        if let Some((_, tally)) = tallies.iter().find(|(of, _)| *of == (level, reads)) {
+            return Ok(tally.clone());
+        }
+        let nodes =
+            |slot: &Seat| if reads { Vec::from_iter(slot.reader) } else { slot.writers.clone() };
+        let slots = self.formed.ring.seats(self.route.partition).iter();
+        let slots: Vec<_> = slots.map(|slot| (nodes(slot), &slot.datacenter)).collect();
+        let tally = Tally::over(level, &slots, &self.view.datacenter)?;
+        tallies.push(((level, reads), tally.clone()));
+        Ok(tally)
+    }
+}

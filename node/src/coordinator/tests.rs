@@ -1,0 +1,191 @@
+//! The quorum loop with scripted replicas, in virtual time.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvasir_core::id::{ClusterId, NodeId};
+use kvasir_core::quorum::{Level, Progress};
+use kvasir_core::ring::{
+    BucketSettings, Document, Member, MemberState, NewCluster, Partition, Sealed, SlotState,
+    Successor, TokenSecret,
+};
+use kvasir_storage::TableKey;
+use tokio::task::LocalSet;
+use tokio::time::{Instant, sleep};
+
+use super::RequestError;
+use super::inbox::Response;
+use super::latency::SLOW;
+use super::placement::Placement;
+use super::plan::{Options, Plan};
+use super::quorum::{Event, Quorum, Stop};
+use super::write::carry_over;
+use crate::peer::Refusal;
+use crate::replica::{Formed, View, Views};
+
+/// Two partitions of three copies among four members.
+fn document() -> Document {
+    let place = |n: u8| Member {
+        machine: format!("m{n}"),
+        rack: String::new(),
+        zone: String::new(),
+        datacenter: "dc1".into(),
+        weight: 1,
+        state: MemberState::Active,
+    };
+    let new = NewCluster {
+        cluster_id: ClusterId::from_bytes([1; 16]),
+        cluster_name: "test".into(),
+        seed: 1,
+        token_secret: TokenSecret([1; 32]),
+        partition_bits: 1,
+        members: (1..=4).map(|n| (NodeId::from_bytes([n; 16]), place(n))).collect(),
+        replication: BTreeMap::from([("dc1".into(), 3)]),
+        defaults: BucketSettings::default(),
+    };
+    Document::first(new).expect("four machines are enough for three copies").0
+}
+
+/// The owners of the first partition, and the fourth member.
+fn nodes() -> (Vec<NodeId>, NodeId) {
+    let owners: Vec<NodeId> = document().table[0].owners().map(|owner| owner.node).collect();
+    let other = document().members.into_keys().find(|node| !owners.contains(node)).unwrap();
+    (owners, other)
+}
+
+/// The plan of the first partition on its first owner.
+fn plan(document: &Document) -> Plan {
+    let formed = Some(Arc::new(Formed::new(Sealed::new(document.clone()))));
+    let view = Arc::new(View { formed, ..View::blank(nodes().0[0], "dc1") });
+    let placement = Placement::new(view, Partition { k: 1, index: 0 }).unwrap();
+    Plan::new(Rc::new(placement), TableKey::new(0, b"b", b"k"))
+}
+
+fn strict(plan: &Plan, level: Level) -> Options {
+    plan.write_options(Some(level), Some(false), None, Instant::now() + Duration::from_secs(1))
+}
+
+/// A quorum write that the first owner acknowledges and the second refuses. The third responds after a delay, and the document
+/// of epoch 2 arrives after 300 ms.
+async fn write(second: Refusal, third: Result<(), Refusal>, delay_ms: u64) -> Result<(), Stop> {
+    let (plan, newer, (owners, _)) = (plan(&document()), plan(&document().child()), nodes());
+    let views = Arc::new(Views::new(View::clone(&plan.view)));
+    let (local, later) = (LocalSet::new(), views.clone());
+    local.spawn_local(async move {
+        sleep(Duration::from_millis(300)).await;
+        later.store(View::clone(&newer.view));
+    });
+    let tally = plan.write_tally(Level::Quorum)?;
+    let mut quorum =
+        Quorum::broadcast(&views, &plan, tally, strict(&plan, Level::Quorum), Instant::now());
+    let count = async {
+        quorum.responder().respond(owners[0], Ok(()));
+        quorum.responder().respond(owners[1], Err(second));
+        quorum.responder().spawn(owners[2], async move {
+            sleep(Duration::from_millis(delay_ms)).await;
+            third
+        });
+        while !quorum.is_reached() {
+            if let Event::Response(node, ()) = quorum.next().await? {
+                quorum.tally.ack(node)?;
+            }
+        }
+        Ok(())
+    };
+    local.run_until(count).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_owner_that_knows_a_newer_document_holds_up_nobody() {
+    assert_eq!(write(Refusal::stale(7), Ok(()), 100).await, Ok(()));
+    let late = write(Refusal::stale(7), Ok(()), 5_000).await;
+    assert!(matches!(late, Err(Stop::Failed(RequestError::Deadline { acks: 1, .. }))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_full_disks_are_reported_as_a_full_disk() {
+    let full = write(Refusal::DiskFull, Err(Refusal::DiskFull), 0).await;
+    assert_eq!(full, Err(Stop::Failed(RequestError::DiskFull { may_be_stored: true })));
+    let mixed = write(Refusal::DiskFull, Err(Refusal::Unknown("gone".into())), 0).await;
+    assert!(matches!(
+        mixed,
+        Err(Stop::Failed(RequestError::QuorumNotReached { acks: 1, may_be_stored: true, .. }))
+    ));
+    let newer = write(Refusal::stale(7), Err(Refusal::DiskFull), 0).await;
+    assert!(
+        matches!(newer, Err(Stop::Failed(RequestError::Deadline { acks: 1, .. }))),
+        "{newer:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_level_that_needs_the_newer_document_waits_for_it() {
+    let started = Instant::now();
+    assert_eq!(write(Refusal::stale(2), Err(Refusal::DiskFull), 0).await, Err(Stop::Replan(2)));
+    assert_eq!(started.elapsed(), Duration::from_millis(300));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_asks_a_third_replica_only_after_a_failure_a_hedge_or_silence() {
+    let (plan, (owners, _)) = (plan(&document()), nodes());
+    let views = Views::new(View::clone(&plan.view));
+    for news in [Some(Response::Done(Err(Refusal::Deadline))), Some(Response::Hedge), None] {
+        let (started, tally) = (Instant::now(), plan.read_tally(Level::Quorum).unwrap());
+        let candidates = (owners.iter().copied().collect(), started + SLOW);
+        let mut quorum =
+            Quorum::<()>::select(&views, &plan, tally, strict(&plan, Level::Quorum), candidates);
+        let third = if news.is_some() { Duration::ZERO } else { SLOW };
+        news.into_iter().for_each(|news| quorum.responder().send(owners[1], news));
+        let mut asked = Vec::new();
+        while let Ok(event) = quorum.next().await {
+            if let Event::Ask(node) = event {
+                asked.push((node, started.elapsed()));
+            }
+        }
+        assert_eq!(
+            asked,
+            [(owners[0], Duration::ZERO), (owners[1], Duration::ZERO), (owners[2], third)]
+        );
+        assert_eq!(started.elapsed(), Duration::from_secs(1));
+    }
+}
+
+#[tokio::test]
+async fn who_stored_a_write_counts_by_a_newer_version_unless_its_tenure_ended() {
+    // The second replica moves to the fourth member, and the third is rebuilt.
+    let ((owners, next), mut second) = (nodes(), document().child());
+    let slots = second.table[0].slots.get_mut("dc1").unwrap();
+    slots[1].state = SlotState::Copying(Successor { node: next, since: 2 });
+    slots[2].since = 2;
+    second.table[0].version = 2;
+    let (old, new) = (plan(&document()), plan(&second));
+    let mut tally = old.write_tally(Level::All).unwrap();
+    owners.iter().for_each(|owner| _ = tally.ack(*owner));
+    assert_eq!(tally.progress(), Progress::Done);
+    let mut tally = carry_over((&old, &tally), &new, strict(&new, Level::All), false).unwrap();
+    assert_eq!(tally.acks(), &owners[..1], "a moving replica counts with its successor");
+    assert_eq!((tally.ack(next), tally.counted()), (Ok(Progress::NeedMore), 2));
+    assert_eq!(tally.ack(owners[2]), Ok(Progress::Done));
+}
+
+#[tokio::test]
+async fn a_blind_write_does_not_keep_the_answer_of_a_replica_that_was_incomplete() {
+    let ((owners, next), mut before, mut after) = (nodes(), document(), document().child());
+    before.table[0].slots.get_mut("dc1").unwrap()[1].state =
+        SlotState::Copying(Successor { node: next, since: 1 });
+    after.table[0].slots.get_mut("dc1").unwrap()[1].owner = next;
+    let (old, new) = (plan(&before), plan(&after));
+    for (blind, expected) in [(false, Progress::Done), (true, Progress::NeedMore)] {
+        let mut tally = old.write_tally(Level::Quorum).unwrap();
+        tally.ack(owners[0]).unwrap();
+        tally.ack(next).unwrap();
+        assert_eq!(
+            carry_over((&old, &tally), &new, strict(&new, Level::Quorum), blind)
+                .unwrap()
+                .progress(),
+            expected
+        );
+    }
+}

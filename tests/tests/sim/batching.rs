@@ -1,0 +1,136 @@
+//! Every cluster shape and protocol takes the same request path: keys share frames, and reads are hedged.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvasir_storage::disk::memory::Crash;
+use kvasir_tests::load::RedisClient;
+use kvasir_tests::load::resp::Reply;
+use kvasir_tests::sim::{Sim, run};
+use tokio::time::sleep;
+
+use crate::redis::said;
+
+const KEYS: usize = 600;
+const CALLS: &str = "kvasir_peer_calls_total";
+
+async fn formed(mut sim: Sim) -> (Sim, RedisClient) {
+    sim.redis = true;
+    sim.form(3).await;
+    let client = sim.redis_client(Duration::from_secs(30));
+    said(&client, 0, "SET first 1").await;
+    sleep(Duration::from_secs(3)).await;
+    (sim, client)
+}
+
+async fn total(sim: &Sim, hosts: usize, metric: &str) -> f64 {
+    let mut sum = 0.0;
+    for host in 0..hosts {
+        sum += sim.metric(host, metric).await;
+    }
+    sum
+}
+
+fn keys(count: usize) -> impl Iterator<Item = String> {
+    (0..count).map(|key| format!("key-{key}"))
+}
+
+/// Writes and reads [`KEYS`] keys through two of the first `up` hosts.
+async fn assert_batched(sim: &Sim, client: &RedisClient, up: usize) {
+    let before = total(sim, up, CALLS).await;
+    let pairs: Vec<String> = keys(KEYS).map(|key| format!("{key} {key}")).collect();
+    assert_eq!(
+        said(client, 0, &format!("MSET {}", pairs.join(" "))).await,
+        Reply::Word("OK".into())
+    );
+    let values = said(client, 1, &format!("MGET {}", Vec::from_iter(keys(KEYS)).join(" "))).await;
+    assert_eq!(values, Reply::List(keys(KEYS).map(|key| Reply::Bytes(key.into())).collect()));
+    let calls = total(sim, up, CALLS).await - before;
+    assert!(calls < KEYS as f64 / 10.0, "{calls} calls");
+    assert_eq!(
+        sim.metric(1, "kvasir_coordinator_forwards_total").await,
+        0.0,
+        "reads are not forwarded"
+    );
+}
+
+#[test]
+fn keys_share_frames_on_six_nodes_with_none_one_or_two_down() {
+    for up in [6, 5, 4] {
+        run(async {
+            let (mut sim, client) = formed(Sim::new(531, 6, &[])).await;
+            for host in up..6 {
+                sim.crash(host, Crash::DropAll).await;
+            }
+            sleep(Duration::from_secs(30)).await;
+            assert_batched(&sim, &client, up).await;
+        });
+    }
+}
+
+#[test]
+fn keys_share_frames_between_data_centers() {
+    run(async {
+        let mut sim = Sim::new(532, 6, &[]);
+        (3..6).for_each(|host| sim.set_datacenter(host, "far"));
+        let (sim, client) = formed(sim).await;
+        assert_batched(&sim, &client, 6).await;
+    });
+}
+
+#[test]
+fn hints_are_delivered_in_batches() {
+    run(async {
+        let (mut sim, client) = formed(Sim::new(533, 3, &[])).await;
+        sim.crash(2, Crash::DropAll).await;
+        let pairs: Vec<String> = keys(10 * KEYS).map(|key| format!("{key} v")).collect();
+        said(&client, 0, &format!("MSET {}", pairs.join(" "))).await;
+        sleep(Duration::from_secs(30)).await;
+        let before = sim.metric(0, CALLS).await;
+        sim.start(2);
+        sleep(Duration::from_secs(30)).await;
+        let delivered = sim.metric(0, "kvasir_handoff_hints_returned_total").await;
+        let calls = sim.metric(0, CALLS).await - before;
+        assert!(
+            delivered == pairs.len() as f64 && calls < delivered / 3.0,
+            "{delivered} hints in {calls} calls"
+        );
+    });
+}
+
+#[test]
+fn large_values_are_read_through_a_node_that_does_not_own_them() {
+    run(async {
+        let (_sim, client) = formed(Sim::new(534, 6, &["peer.replies_max_bytes=3MiB"])).await;
+        let value = Bytes::from(vec![7; 400_000]);
+        for key in keys(80) {
+            client
+                .ask("n0:6379", &[vec!["SET".into(), key.into(), value.clone()]])
+                .await
+                .expect("a reply");
+        }
+        let values =
+            said(&client, 1, &format!("MGET {}", Vec::from_iter(keys(80)).join(" "))).await;
+        assert!(values == Reply::List(vec![Reply::Bytes(value); 80]));
+    });
+}
+
+#[test]
+fn redis_reads_keep_hedging_after_the_initial_budget() {
+    run(async {
+        let (sim, client) = formed(Sim::new(535, 3, &[])).await;
+        for round in 0..100 {
+            // Long enough for the previous slow replica to be tried again.
+            sleep(Duration::from_secs(11)).await;
+            for _ in 0..20 {
+                said(&client, 0, "GET first").await;
+            }
+            sim.slow(1 + round % 2, Duration::from_millis(50));
+            assert_eq!(said(&client, 0, "GET first").await, Reply::Bytes("1".into()));
+            sim.slow(1 + round % 2, Duration::ZERO);
+        }
+        let hedged = sim.metric(0, "kvasir_coordinator_reads_hedged_total").await;
+        let withheld = sim.metric(0, "kvasir_coordinator_read_hedges_withheld_total").await;
+        assert!(hedged > 40.0 && withheld == 0.0, "{hedged} hedged, {withheld} withheld");
+    });
+}
