@@ -20,13 +20,13 @@ pub(super) async fn delete(
     request: &DeleteRequest,
 ) -> Result<DeleteOutcome, RequestError> {
     let options =
-        plan.write_options(request.w, request.sloppy, request.durability, request.deadline);
+        &plan.write_options(request.w, request.sloppy, request.durability, request.deadline);
     plan.write_tally(options.level)?;
     let over = plan.last_write_wins().then_some(Stamp::default());
     let mut context = match &request.token {
         Some(token) => plan.context(Some(token))?,
         None if over.is_some() => Context::new(),
-        None => read(worker, plan, options.quorum()).await?.set.context().clone(),
+        None => read(worker, plan, &options.quorum()).await?.set.context().clone(),
     };
     let writes = Writes::One(Payload::Tombstone, None);
     let mut order = Order { context: context.clone(), writes, over };

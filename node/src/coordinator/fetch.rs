@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::{Either, ready};
 use kvasir_core::id::NodeId;
 use kvasir_core::version::SiblingSet;
 use kvasir_storage::ReadError;
@@ -92,26 +93,37 @@ impl Message for Fetch {
 
 impl Worker {
     /// Reads the local replica. Returns the offer that saves peers their lookup, which is worth a short wait for the disk.
-    pub(super) async fn fetch_local(
+    pub(super) fn fetch_local(
         &self,
         plan: &Rc<Plan>,
         responder: Responder<Version>,
-    ) -> Option<Offer> {
+    ) -> impl Future<Output = Option<Offer>> {
         let leaf = self.replica.tree_leaf(&plan.key);
-        let found = match self.replica.store().get(&plan.key).try_take() {
-            Ok(found) => found,
-            Err(mut ticket) => {
-                let until = responder.deadline.min(Instant::now() + SLOW);
-                let Ok(found) = Box::pin(timeout_at(until, &mut ticket)).await else {
-                    let (worker, plan) = (self.clone(), plan.clone());
-                    responder.spawn(plan.view.me, async move {
-                        worker.local_version(&plan, ticket.await)
-                    });
-                    return None;
-                };
-                found
+        let mut ticket = match self.replica.store().get(&plan.key).try_take() {
+            Ok(found) => {
+                return Either::Left(ready(self.respond_locally(plan, leaf, found, &responder)));
             }
+            Err(ticket) => ticket,
         };
+        Either::Right(Box::pin(async move {
+            let until = responder.deadline.min(Instant::now() + SLOW);
+            if let Ok(found) = timeout_at(until, &mut ticket).await {
+                return self.respond_locally(plan, leaf, found, &responder);
+            }
+            let (worker, plan) = (self.clone(), plan.clone());
+            responder.spawn(plan.view.me, async move { worker.local_version(&plan, ticket.await) });
+            None
+        }))
+    }
+
+    /// `leaf` is from before the lookup.
+    fn respond_locally(
+        &self,
+        plan: &Plan,
+        leaf: Option<u64>,
+        found: Result<Option<Bytes>, ReadError>,
+        responder: &Responder<Version>,
+    ) -> Option<Offer> {
         let version = self.local_version(plan, found);
         let digest = version.as_ref().ok().and_then(|version| version.digest);
         responder.respond(plan.view.me, version);

@@ -62,7 +62,7 @@ async fn look(
     steps: &[Step],
 ) -> Result<Few<Told>, RequestError> {
     let KeysRequest { caller, deadline, .. } = *request;
-    let set = match read::read(worker, plan, plan.read_options(None, None, deadline)).await {
+    let set = match read::read(worker, plan, &plan.read_options(None, None, deadline)).await {
         Ok(read) => read.set,
         Err(RequestError::Moved { .. }) => {
             let (bucket, key) = (request.bucket.clone(), key.clone());

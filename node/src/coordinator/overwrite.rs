@@ -20,7 +20,7 @@ pub(super) async fn write(
     worker: &Worker,
     plan: &Rc<Plan>,
     order: &mut Order,
-    options: Options,
+    options: &Options,
 ) -> Result<Written, RequestError> {
     let stored = match write::write(worker, plan, order, options).await {
         Err(RequestError::HoldsParts { may_be_stored }) => may_be_stored,
@@ -34,9 +34,9 @@ async fn exactly(
     worker: &Worker,
     plan: &Rc<Plan>,
     Order { mut context, writes, .. }: Order,
-    options: Options,
+    options: &Options,
 ) -> Result<Written, RequestError> {
-    let read = read(worker, plan, options.quorum()).await?.set;
+    let read = read(worker, plan, &options.quorum()).await?.set;
     context.join(read.context());
     let above = read.top().map_or(Stamp::default(), |(_, newest)| newest.stamp);
     let writes = writes.above(above, worker.replica.key_now_ms());

@@ -1,6 +1,7 @@
 //! The replicas of one partition, as one view of the cluster shows them. Computed once and shared by the partition's keys.
 
 use std::cell::RefCell;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use kvasir_core::hinted_handoff::Fallbacks;
@@ -13,8 +14,11 @@ use super::error::RequestError;
 use crate::peer::Route;
 use crate::replica::{Formed, View};
 
-/// A few nodes: three in each of two data centers need no allocation.
-pub(super) type Nodes = SmallVec<[NodeId; 6]>;
+/// Most placements that a worker keeps.
+const CACHED_MAX: usize = 4_096;
+
+/// The owners of a partition; the usual three need no allocation.
+pub(super) type Nodes = SmallVec<[NodeId; 3]>;
 
 /// A node that stores the partition's writes.
 #[derive(Debug)]
@@ -138,5 +142,43 @@ impl Placement {
         let tally = Tally::over(level, &slots, &self.view.datacenter)?;
         tallies.push(((level, reads), tally.clone()));
         Ok(tally)
+    }
+}
+
+/// A worker's cache of placements.
+#[derive(Default)]
+pub struct Placements {
+    view: Option<Arc<View>>,
+    /// By partition index, modulo [`CACHED_MAX`].
+    cached: Vec<Option<Rc<Placement>>>,
+}
+
+impl Placements {
+    /// Empties the cache unless it is valid under `view`, and returns whether it did.
+    pub(super) fn update(&mut self, view: &Arc<View>) -> bool {
+        if self.view.as_ref().is_some_and(|known| Arc::ptr_eq(known, view)) {
+            return false;
+        }
+        let changed = self.view.replace(view.clone()).is_none_or(|old| !old.routes_like(view));
+        if changed {
+            self.cached.clear();
+        }
+        changed
+    }
+
+    /// `view` is that of the last [`Self::update`].
+    pub(super) fn get(
+        &mut self,
+        view: &Arc<View>,
+        partition: Partition,
+    ) -> Result<Rc<Placement>, RequestError> {
+        let index = partition.index as usize % CACHED_MAX;
+        if self.cached.len() <= index {
+            self.cached.resize(index + 1, None);
+        }
+        Ok(match &mut self.cached[index] {
+            Some(placement) if placement.route.partition == partition => placement.clone(),
+            entry => entry.insert(Rc::new(Placement::new(view.clone(), partition)?)).clone(),
+        })
     }
 }

@@ -42,7 +42,7 @@ pub(super) async fn put(
     request: &PutRequest,
 ) -> Result<PutOutcome, RequestError> {
     let options =
-        plan.write_options(request.w, request.sloppy, request.durability, request.deadline);
+        &plan.write_options(request.w, request.sloppy, request.durability, request.deadline);
     let mut order = Order {
         context: plan.context(request.token.as_deref())?,
         writes: writes(worker, plan, request)?,

@@ -82,7 +82,7 @@ impl<'a, T> Quorum<'a, T> {
         views: &'a Views,
         placement: &'a Placement,
         tally: Tally,
-        options: Options,
+        options: &Options,
         now: Instant,
     ) -> Self {
         let quorum = Self::select(views, placement, tally, options, (Nodes::new(), now + TICK));
@@ -94,7 +94,7 @@ impl<'a, T> Quorum<'a, T> {
         views: &'a Views,
         placement: &'a Placement,
         tally: Tally,
-        options: Options,
+        options: &Options,
         (candidates, ask_all): (Nodes, Instant),
     ) -> Self {
         Self {

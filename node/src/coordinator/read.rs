@@ -30,7 +30,7 @@ pub(super) struct Read {
 pub(super) async fn read(
     worker: &Worker,
     plan: &Rc<Plan>,
-    options: Options,
+    options: &Options,
 ) -> Result<Read, RequestError> {
     if is_local(plan, options.level)
         && let Some(set) = cached(worker, plan)
@@ -68,7 +68,7 @@ pub(super) fn cached(worker: &Worker, plan: &Plan) -> Option<SiblingSet> {
     worker.replica.found(&plan.key, found).ok()
 }
 
-async fn attempt(worker: &Worker, plan: &Rc<Plan>, options: Options) -> Result<Read, Stop> {
+async fn attempt(worker: &Worker, plan: &Rc<Plan>, options: &Options) -> Result<Read, Stop> {
     let (me, now) = (plan.view.me, Instant::now());
     let mut quorum = Quorum::select(
         &worker.views,

@@ -32,7 +32,7 @@ pub(super) async fn repair(
     plan: &Rc<Plan>,
     set: SiblingSet,
     (replies, read): (&Replies<[u8; 16]>, &Tally),
-    options: Options,
+    options: &Options,
 ) -> Result<(SiblingSet, u32), Stop> {
     let delta = Delta { set: set.encode().into(), durability: Durability::Group };
     let merged = plan.formed.digest(&delta.set);
@@ -48,8 +48,8 @@ pub(super) async fn repair(
         (owners.iter().map(|owner| owner.node).collect::<Nodes>(), Instant::now());
     let deadline = if read.is_quorum() { options.deadline } else { now + BACKGROUND };
     let (tally, strict) =
-        (plan.write_tally(options.level)?, Options { sloppy: false, deadline, ..options });
-    let mut quorum = Quorum::select(&worker.views, plan, tally, strict, (candidates, now + SLOW));
+        (plan.write_tally(options.level)?, Options { sloppy: false, deadline, ..*options });
+    let mut quorum = Quorum::select(&worker.views, plan, tally, &strict, (candidates, now + SLOW));
     quorum.skip(owners.iter().filter(|owner| was_read(owner.node)).count());
     let send = |node, responder| {
         Metrics::count(&worker.metrics.repairs);

@@ -48,7 +48,7 @@ pub(super) async fn run(
                 done => return done,
             }
         }
-        let epoch = match forward(worker, &plan, request).await? {
+        let epoch = match Box::pin(forward(worker, &plan, request)).await? {
             Forwarded::Done(outcome) => return Ok(outcome),
             Forwarded::ToSelf => {
                 Rc::make_mut(&mut plan).as_fallback = true;
@@ -68,9 +68,8 @@ async fn coordinate(
 ) -> Result<KeyOutcome, RequestError> {
     Ok(match request {
         KeyRequest::Get(get) => {
-            let Read { set, agreed } =
-                Box::pin(read(worker, plan, plan.read_options(get.r, get.sloppy, get.deadline)))
-                    .await?;
+            let options = plan.read_options(get.r, get.sloppy, get.deadline);
+            let Read { set, agreed } = Box::pin(read(worker, plan, &options)).await?;
             let token = (!set.is_empty()).then(|| plan.token(set.context())).transpose()?;
             let (showing, replicas, now_ms) =
                 (plan.showing(), plan.replicas(), plan.now_ms(&worker.replica));

@@ -99,7 +99,8 @@ impl Scanner<'_> {
     /// Asks replicas until the level is reached; merges what they hold.
     async fn gather(self, plan: &Rc<Plan>, from: &Place, rows: usize) -> Result<Found, Stop> {
         let (worker, now) = (self.worker, Instant::now());
-        let options = plan.read_options(Some(self.level), Some(self.sloppy), self.request.deadline);
+        let options =
+            &plan.read_options(Some(self.level), Some(self.sloppy), self.request.deadline);
         let candidates = (worker.latencies.readers(plan, now), now + PATIENCE);
         let mut quorum =
             Quorum::select(&worker.views, plan, plan.read_tally(self.level)?, options, candidates);
@@ -117,9 +118,9 @@ impl Scanner<'_> {
                         rows: rows as u32,
                         bytes: PIECE_BYTES,
                     };
-                    let (worker, plan) = (worker.clone(), plan.clone());
+                    let (worker, plan, deadline) = (worker.clone(), plan.clone(), options.deadline);
                     quorum.responder().spawn(node, async move {
-                        worker.scan_there(&plan, node, scan, options.deadline).await
+                        worker.scan_there(&plan, node, scan, deadline).await
                     });
                 }
                 Event::Response(node, page) => {

@@ -79,7 +79,7 @@ async fn write(second: Refusal, third: Result<(), Refusal>, delay_ms: u64) -> Re
     });
     let tally = plan.write_tally(Level::Quorum)?;
     let mut quorum =
-        Quorum::broadcast(&views, &plan, tally, strict(&plan, Level::Quorum), Instant::now());
+        Quorum::broadcast(&views, &plan, tally, &strict(&plan, Level::Quorum), Instant::now());
     let count = async {
         quorum.responder().respond(owners[0], Ok(()));
         quorum.responder().respond(owners[1], Err(second));
@@ -135,7 +135,7 @@ async fn a_read_asks_a_third_replica_only_after_a_failure_a_hedge_or_silence() {
         let (started, tally) = (Instant::now(), plan.read_tally(Level::Quorum).unwrap());
         let candidates = (owners.iter().copied().collect(), started + SLOW);
         let mut quorum =
-            Quorum::<()>::select(&views, &plan, tally, strict(&plan, Level::Quorum), candidates);
+            Quorum::<()>::select(&views, &plan, tally, &strict(&plan, Level::Quorum), candidates);
         let third = if news.is_some() { Duration::ZERO } else { SLOW };
         news.into_iter().for_each(|news| quorum.responder().send(owners[1], news));
         let mut asked = Vec::new();
@@ -164,7 +164,7 @@ async fn who_stored_a_write_counts_by_a_newer_version_unless_its_tenure_ended() 
     let mut tally = old.write_tally(Level::All).unwrap();
     owners.iter().for_each(|owner| _ = tally.ack(*owner));
     assert_eq!(tally.progress(), Progress::Done);
-    let mut tally = carry_over((&old, &tally), &new, strict(&new, Level::All), false).unwrap();
+    let mut tally = carry_over((&old, &tally), &new, &strict(&new, Level::All), false).unwrap();
     assert_eq!(tally.acks(), &owners[..1], "a moving replica counts with its successor");
     assert_eq!((tally.ack(next), tally.counted()), (Ok(Progress::NeedMore), 2));
     assert_eq!(tally.ack(owners[2]), Ok(Progress::Done));
@@ -182,7 +182,7 @@ async fn a_blind_write_does_not_keep_the_answer_of_a_replica_that_was_incomplete
         tally.ack(owners[0]).unwrap();
         tally.ack(next).unwrap();
         assert_eq!(
-            carry_over((&old, &tally), &new, strict(&new, Level::Quorum), blind)
+            carry_over((&old, &tally), &new, &strict(&new, Level::Quorum), blind)
                 .unwrap()
                 .progress(),
             expected

@@ -20,13 +20,13 @@ pub(super) async fn update(
     plan: &Rc<Plan>,
     request: &UpdateRequest,
 ) -> Result<Few<Told>, RequestError> {
-    let options = plan.write_options(None, None, None, request.deadline);
+    let options = &plan.write_options(None, None, None, request.deadline);
     let (told, mut order) = {
         let before = match are_blind(&request.steps) {
             true => None,
             false => {
                 plan.write_tally(options.level)?;
-                Some(read(worker, plan, options.quorum()).await?.set)
+                Some(read(worker, plan, &options.quorum()).await?.set)
             }
         };
         run(&request.steps, before.as_ref(), worker.replica.key_now_ms(), plan.settings.ttl)

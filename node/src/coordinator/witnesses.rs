@@ -20,7 +20,7 @@ pub(super) struct Witnesses {
 
 impl Witnesses {
     /// Needs nobody where every quorum that stores the write includes a replica of each earlier one anyway.
-    pub fn new(plan: &Plan, options: Options, stored: &Tally) -> Self {
+    pub fn new(plan: &Plan, options: &Options, stored: &Tally) -> Self {
         if !(stored.is_quorum() && plan.owners.iter().any(|owner| owner.rebuilding)) {
             return Self::default();
         }

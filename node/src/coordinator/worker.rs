@@ -1,7 +1,7 @@
 //! The state that the requests of one worker thread share, and how they plan with it.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::error::RequestError;
 use super::latency::Latencies;
 use super::metrics::Metrics;
-use super::placement::Placement;
+use super::placement::{Placement, Placements};
 use super::plan::Plan;
 use crate::batcher::Batcher;
 use crate::peer::{Answer, Peers, Refusal, Reply, Request};
@@ -24,8 +24,6 @@ use crate::replica::{Pass, Replica, StandIns, View, Views};
 
 /// Before a node with an outdated cluster document is asked again.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// Bounds the cache of placements in a very large ring.
-const PLACEMENTS_MAX: usize = 4_096;
 
 /// The coordinator of one worker thread.
 #[derive(Clone)]
@@ -45,8 +43,7 @@ pub struct Worker {
     pub latencies: Rc<Latencies>,
     /// Collects the messages for each peer.
     pub batcher: Rc<Batcher>,
-    /// By partition index, all of one view.
-    pub placements: Rc<RefCell<BTreeMap<u32, Rc<Placement>>>>,
+    pub placements: Rc<RefCell<Placements>>,
     /// A bug planted by a test.
     pub planted: Planted,
 }
@@ -89,25 +86,14 @@ impl Worker {
         view: &Arc<View>,
         partition: Partition,
     ) -> Result<Rc<Placement>, RequestError> {
-        let mut cache = self.placements.borrow_mut();
-        if let Some(cached) =
-            cache.get(&partition.index).filter(|cached| Arc::ptr_eq(&cached.view, view))
-        {
-            return Ok(cached.clone());
-        }
         serves_clients(view)?;
-        let placement = Rc::new(Placement::new(view.clone(), partition)?);
-        if let Some(old) = cache.values().next().filter(|old| !Arc::ptr_eq(&old.view, view)) {
-            if old.view.epoch() != view.epoch() {
-                self.latencies
-                    .retain(&placement.formed.ring.document().members.keys().copied().collect());
-            }
-            cache.clear();
+        let mut placements = self.placements.borrow_mut();
+        if placements.update(view)
+            && let Some(formed) = &view.formed
+        {
+            self.latencies.retain(&formed.ring.document().members.keys().copied().collect());
         }
-        if cache.len() < PLACEMENTS_MAX {
-            cache.insert(partition.index, placement.clone());
-        }
-        Ok(placement)
+        placements.get(view, partition)
     }
 
     /// Plans the same key again, once the document of `epoch` has arrived.

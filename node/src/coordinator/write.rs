@@ -51,7 +51,7 @@ pub(super) async fn write(
     worker: &Worker,
     plan: &Rc<Plan>,
     order: &mut Order,
-    options: Options,
+    options: &Options,
 ) -> Result<Written, RequestError> {
     let (mut rounds, mut stored) = (1, None);
     loop {
@@ -80,16 +80,20 @@ async fn round(
     worker: &Worker,
     mut plan: Rc<Plan>,
     order: &Order,
-    options: Options,
+    options: &Options,
 ) -> Result<Written, RequestError> {
     let now = Instant::now();
-    let Applied { out: minted, durable } = mint(worker, &mut plan, order, options, now).await?;
     let mut replication = Replication {
         worker,
         options,
         blind: order.over.is_some(),
-        durable: Some(durable),
+        durable: None,
         outranked: None,
+    };
+    let minted = {
+        let applied = mint(worker, &mut plan, order, options, now).await?;
+        replication.durable = Some(applied.durable);
+        applied.out
     };
     let mut tally = plan.write_tally(options.level)?;
     loop {
@@ -106,10 +110,8 @@ async fn round(
             Err(Stop::Replan(epoch)) => epoch,
         };
         // The same change, with the same dot, goes to the new owners.
-        let new = worker
-            .replan(&plan, epoch, options.deadline)
-            .await
-            .map_err(|_| RequestError::late(&quorum.tally, true))?;
+        let new = worker.replan(&plan, epoch, options.deadline).await;
+        let new = new.map_err(|_| RequestError::late(&quorum.tally, true))?;
         let carried = carry_over((&plan, &quorum.tally), &new, options, replication.blind);
         tally = carried.map_err(|error| RequestError::from(error).after(1))?;
         drop(quorum);
@@ -122,10 +124,10 @@ async fn mint(
     worker: &Worker,
     plan: &mut Rc<Plan>,
     order: &Order,
-    options: Options,
+    options: &Options,
     now: Instant,
 ) -> Result<Applied<Minted>, RequestError> {
-    let Options { level, durability, deadline, .. } = options;
+    let Options { level, durability, deadline, .. } = *options;
     loop {
         let tally = plan.write_tally(level)?;
         if deadline <= now {
@@ -165,7 +167,7 @@ async fn mint(
 pub(super) fn carry_over(
     (old, acks): (&Plan, &Tally),
     new: &Plan,
-    options: Options,
+    options: &Options,
     blind: bool,
 ) -> Result<Tally, LevelError> {
     let mut tally = new.write_tally(options.level)?;
@@ -181,7 +183,7 @@ pub(super) fn carry_over(
 /// A write that has its dot, on its way to the replicas.
 struct Replication<'a> {
     worker: &'a Worker,
-    options: Options,
+    options: &'a Options,
     /// It relies on replicas to report what outranks it.
     blind: bool,
     /// Of the local commit log; taken under the first plan.

@@ -3,8 +3,8 @@
 //! Invariants: a record that does not decode fails the request and is never overwritten; a local
 //! read error is never "absent"; what was refused changed nothing.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::{Buf, Bytes};
 use kvasir_core::limits::{SIBLINGS_REFUSE, VALUE_HARD_MAX_BYTES};
@@ -125,7 +125,8 @@ pub struct Replica {
     store: Arc<Store>,
     trees: Arc<Trees>,
     minter: Arc<Minter>,
-    stamps: Mutex<HybridClock>,
+    /// The state of a [`HybridClock`]. Every request reads it, so it has no lock.
+    last_stamp: AtomicU64,
     /// Stamps heard that were too far ahead to be followed.
     stamps_ahead: AtomicU64,
     wall: Arc<dyn Clock>,
@@ -143,12 +144,11 @@ impl Replica {
         wall: Arc<dyn Clock>,
         planted: Planted,
     ) -> Self {
-        let stamps = Mutex::new(HybridClock::new());
         Self {
             store,
             trees,
             minter,
-            stamps,
+            last_stamp: AtomicU64::new(0),
             stamps_ahead: AtomicU64::new(0),
             wall,
             planted,
@@ -198,12 +198,29 @@ impl Replica {
     /// heard. So a key that another node saw end is not there again here, though this clock is behind.
     pub fn key_now_ms(&self) -> u64 {
         let now = self.wall.wall_ms();
-        now + self.stamps.lock().unwrap_or_else(PoisonError::into_inner).lead_ms(now)
+        now + self.clock(|clock| clock.lead_ms(now))
+    }
+
+    /// Takes one atomic step of the hybrid clock.
+    fn clock<T>(&self, step: impl Fn(&mut HybridClock) -> T) -> T {
+        loop {
+            let before = self.last_stamp.load(Ordering::Acquire);
+            let mut clock = HybridClock::from(Stamp(before));
+            let (out, Stamp(after)) = (step(&mut clock), Stamp::from(&clock));
+            if after == before
+                || self
+                    .last_stamp
+                    .compare_exchange(before, after, Ordering::AcqRel, Ordering::Relaxed)
+                    .is_ok()
+            {
+                return out;
+            }
+        }
     }
 
     fn stamp(&self) -> Stamp {
         let now = self.wall.wall_ms();
-        self.stamps.lock().unwrap_or_else(PoisonError::into_inner).now(now)
+        self.clock(|clock| clock.now(now))
     }
 
     /// Keeps the clock of stamps ahead of what was seen, unless that is far ahead of the wall clock.
@@ -216,8 +233,7 @@ impl Replica {
     /// Hears a stamp that another node gave out; counted where it is too far ahead to be followed.
     pub fn hear(&self, stamp: Stamp) {
         let now = self.wall.wall_ms();
-        let mut stamps = self.stamps.lock().unwrap_or_else(PoisonError::into_inner);
-        if !stamps.observe(stamp, now) {
+        if !self.clock(|clock| clock.observe(stamp, now)) {
             self.stamps_ahead.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -226,7 +242,7 @@ impl Replica {
     /// milliseconds those that this node gives out are ahead of it.
     pub fn stamps(&self) -> (u64, u64) {
         let now = self.wall.wall_ms();
-        let lead_ms = self.stamps.lock().unwrap_or_else(PoisonError::into_inner).lead_ms(now);
+        let lead_ms = self.clock(|clock| clock.lead_ms(now));
         (self.stamps_ahead.load(Ordering::Relaxed), lead_ms)
     }
 

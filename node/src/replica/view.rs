@@ -24,7 +24,7 @@ use kvasir_core::id::NodeId;
 use kvasir_core::merkle::TreeKey;
 use kvasir_core::reclaim::Report;
 use kvasir_core::ring::moves::{self, Admission, Condition, Holder, LocalCopy, Place};
-use kvasir_core::ring::{Partition, Ring, Sealed, Slot};
+use kvasir_core::ring::{Partition, Ring, Sealed};
 use kvasir_core::version::{Record, TokenKey};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -133,6 +133,19 @@ impl View {
         (!used).then_some(reason)
     }
 
+    /// Whether requests are planned alike under both views. Most gossip changes nothing that matters to them.
+    pub fn routes_like(&self, other: &Self) -> bool {
+        fn members(view: &View) -> impl Iterator<Item = impl PartialEq> {
+            view.members
+                .iter()
+                .map(|(node, member)| (node, &member.peer_address, member.status, member.serves))
+        }
+        self.formed.as_ref().map(Arc::as_ptr) == other.formed.as_ref().map(Arc::as_ptr)
+            && (self.generation, &self.retired, self.left)
+                == (other.generation, &other.retired, other.left)
+            && members(self).eq(members(other))
+    }
+
     /// Epoch of the newest document here; 0 without one.
     pub fn epoch(&self) -> u64 {
         self.formed.as_ref().map_or(0, |formed| formed.ring.epoch())
@@ -205,9 +218,7 @@ impl View {
             }
             _ => return no(Refusal::stale(epoch)),
         }
-        let slots = ring.document().entry(partition).into_iter().flat_map(|e| e.slots.values());
-        let places = slots.flatten().map(Slot::place);
-        let held = places.filter_map(|place| Some((place, place.tenure(self.me)?))).next();
+        let held = ring.place_of(partition, self.me);
         let does = |rule: fn(&LocalCopy<NodeId>, &Place<NodeId>) -> bool| {
             held.is_some_and(|(place, since)| {
                 let condition =

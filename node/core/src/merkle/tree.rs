@@ -13,9 +13,11 @@
 
 use super::position::{BITS_MAX, BITS_MIN, Node};
 use std::collections::BTreeSet;
+use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{
     AtomicBool, AtomicU64, AtomicUsize,
     Ordering::{AcqRel, Acquire, Relaxed, Release},
+    fence,
 };
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -37,6 +39,34 @@ pub(super) struct Doubts {
     drops: u64,
 }
 
+/// The locked doubts of a tree.
+pub(super) struct LockedDoubts<'a> {
+    doubts: MutexGuard<'a, Doubts>,
+    sequence: &'a AtomicU64,
+}
+
+impl Deref for LockedDoubts<'_> {
+    type Target = Doubts;
+
+    fn deref(&self) -> &Doubts {
+        &self.doubts
+    }
+}
+
+impl DerefMut for LockedDoubts<'_> {
+    fn deref_mut(&mut self) -> &mut Doubts {
+        &mut self.doubts
+    }
+}
+
+impl Drop for LockedDoubts<'_> {
+    fn drop(&mut self) {
+        if self.doubts.chunks.is_empty() {
+            self.sequence.fetch_add(1, Release);
+        }
+    }
+}
+
 /// The tree of one node.
 pub struct Tree {
     bits: u8,
@@ -47,6 +77,8 @@ pub struct Tree {
     sums: Mutex<Box<[u64]>>,
     allocated: AtomicUsize,
     doubts: Mutex<Doubts>,
+    /// A sequence lock, so that reads of all workers do not meet at the mutex: odd while it is held or anything is in doubt.
+    sequence: AtomicU64,
 }
 
 /// Where a dropped range begins or ends.
@@ -99,6 +131,7 @@ impl Tree {
             sums: Mutex::new(vec![0; count].into()),
             allocated: AtomicUsize::new(0),
             doubts: Mutex::default(),
+            sequence: AtomicU64::new(0),
         }
     }
 
@@ -141,8 +174,11 @@ impl Tree {
         })
     }
 
-    pub(super) fn doubts(&self) -> MutexGuard<'_, Doubts> {
-        self.doubts.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn doubts(&self) -> LockedDoubts<'_> {
+        let doubts = self.doubts.lock().unwrap_or_else(PoisonError::into_inner);
+        self.sequence.fetch_or(1, Relaxed);
+        fence(Release);
+        LockedDoubts { doubts, sequence: &self.sequence }
     }
 
     /// Brings a change of a key: `by` is the XOR of what it added to its leaf before and what it adds now.
@@ -176,11 +212,14 @@ impl Tree {
     /// done before the change was brought.
     pub fn trusted_leaf(&self, hash: u64) -> Option<u64> {
         let (chunk, leaf) = self.leaf_of(hash);
+        let read = || self.chunks[chunk].get().map_or(0, |chunk| chunk.leaves[leaf].load(Acquire));
+        let (before, value) = (self.sequence.load(Acquire), read());
+        if before.is_multiple_of(2) && self.sequence.load(Acquire) == before {
+            return Some(value);
+        }
         // Held throughout: drops and repairing change leaves and doubts in one step.
-        let doubts = self.doubts();
-        let trusted = !doubts.chunks.contains(&(chunk as u32));
-        trusted
-            .then(|| self.chunks[chunk].get().map_or(0, |chunk| chunk.leaves[leaf].load(Acquire)))
+        let doubts = self.doubts.lock().unwrap_or_else(PoisonError::into_inner);
+        (!doubts.chunks.contains(&(chunk as u32))).then(read)
     }
 
     /// The sum of a subtree; one below the leaves counts as its leaf.

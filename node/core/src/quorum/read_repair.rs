@@ -20,7 +20,7 @@ enum Record {
 
 /// The responses to one read. `D` is the digest of a record; `None` stands for no record.
 #[derive(Debug, Clone, Default)]
-pub struct Replies<D>(SmallVec<[(NodeId, Option<D>, Record); 4]>);
+pub struct Replies<D>(SmallVec<[(NodeId, Option<D>, Record); 2]>);
 
 impl<D: Copy + Eq> Replies<D> {
     /// A replica sent its digest.

@@ -174,7 +174,7 @@ impl Document {
 
     /// Settings that hold for a bucket.
     pub fn settings(&self, bucket: &[u8]) -> &BucketSettings {
-        BucketName::new(bucket).and_then(|name| self.buckets.get(&name)).unwrap_or(&self.defaults)
+        self.buckets.get(bucket).unwrap_or(&self.defaults)
     }
 
     /// Does any slot of the table name this node?

@@ -18,6 +18,12 @@ pub const DATABASES: [&str; 16] = [
     "redis-8", "redis-9", "redis-10", "redis-11", "redis-12", "redis-13", "redis-14", "redis-15",
 ];
 
+impl std::borrow::Borrow<[u8]> for BucketName {
+    fn borrow(&self) -> &[u8] {
+        &self.0
+    }
+}
+
 impl BucketName {
     /// A name from its bytes; none when it is empty or longer than 255 bytes.
     pub fn new(bytes: &[u8]) -> Option<Self> {

@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::consistent_hash::key_hash;
 use super::document::{Document, DocumentHash, Owner, PartitionEntry, Sealed};
+use super::moves::Place;
 use super::partition::Partition;
+use super::slot::Slot;
 use crate::id::NodeId;
 
 /// A document made ready for routing.
@@ -25,8 +27,10 @@ pub struct Ring {
 struct Prepared {
     owners: Vec<Owner>,
     seats: Vec<Seat>,
-    /// Of its entry.
-    hash: u64,
+    /// The state of each slot.
+    places: Vec<Place<NodeId>>,
+    /// Version and hash of its entry.
+    version: (u64, u64),
 }
 
 /// What counts once in a request: a slot, with whom it takes to count it.
@@ -46,7 +50,8 @@ impl Ring {
         let prepared = document.table.iter().map(|entry| Prepared {
             owners: entry.owners().collect(),
             seats: seats(entry).collect(),
-            hash: entry.entry_hash(),
+            places: entry.slots.values().flatten().map(Slot::place).collect(),
+            version: (entry.version, entry.entry_hash()),
         });
         let partitions = prepared.collect();
         let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
@@ -103,8 +108,15 @@ impl Ring {
 
     /// Version of a partition's entry and the hash of the entry, as requests carry them.
     pub fn version(&self, partition: Partition) -> Option<(u64, u64)> {
-        let prepared = self.prepared(partition)?;
-        Some((self.document.entry(partition)?.version, prepared.hash))
+        Some(self.prepared(partition)?.version)
+    }
+
+    /// The slot of a partition that names a node, and the node's tenure in it.
+    pub fn place_of(&self, partition: Partition, node: NodeId) -> Option<(Place<NodeId>, u64)> {
+        self.prepared(partition)?
+            .places
+            .iter()
+            .find_map(|place| Some((*place, place.tenure(node)?)))
     }
 
     /// Is the node an owner of the partition: does it store its writes?

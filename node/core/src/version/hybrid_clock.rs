@@ -60,6 +60,18 @@ pub struct HybridClock {
     last: Stamp,
 }
 
+impl From<Stamp> for HybridClock {
+    fn from(last: Stamp) -> Self {
+        Self { last }
+    }
+}
+
+impl From<&HybridClock> for Stamp {
+    fn from(clock: &HybridClock) -> Self {
+        clock.last
+    }
+}
+
 impl HybridClock {
     /// A clock that has seen nothing.
     pub const fn new() -> Self {
