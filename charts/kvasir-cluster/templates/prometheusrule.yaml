@@ -137,23 +137,23 @@ spec:
             description: 'A volume or seed address of another cluster is in use. The nodes reject each other; no data was mixed.'
         - alert: KvasirRequestsFail
           expr: |-
-            sum(rate(kvasir_requests_total{ {{- $series }},class="5xx"}[5m])) > 0.01 * sum(rate(kvasir_requests_total{ {{- $series }}}[5m]))
+            sum by (api) (rate(kvasir_requests_total{ {{- $series }},class="5xx"}[5m])) > 0.01 * sum by (api) (rate(kvasir_requests_total{ {{- $series }}}[5m]))
           for: 10m
           labels:
             severity: critical
             cluster: {{ $cluster | quote }}
           annotations:
-            summary: 'more than 1% of requests to {{ $cluster }} are failing'
+            summary: 'more than 1% of {{ "{{ $labels.api }}" }} requests to {{ $cluster }} are failing'
             description: 'See `kvasir_problems_total` by `code` for the cause.'
         - alert: KvasirSlow
           expr: |-
-            histogram_quantile(0.99, sum by (le, op) (rate(kvasir_request_duration_seconds_bucket{ {{- $series }},op=~"get|put|delete"}[5m]))) > 1
+            histogram_quantile(0.99, sum by (le, api, op) (rate(kvasir_request_duration_seconds_bucket{ {{- $series }},op=~"get|put|delete"}[5m]))) > 1
           for: 15m
           labels:
             severity: warning
             cluster: {{ $cluster | quote }}
           annotations:
-            summary: 'p99 request latency of {{ $cluster }} exceeds one second'
+            summary: 'p99 {{ "{{ $labels.api }}" }} request latency of {{ $cluster }} exceeds one second'
             description: 'Check the nodes for write stalls, slow disks and CPU saturation.'
         - alert: KvasirStalls
           expr: |-

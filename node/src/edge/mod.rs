@@ -9,3 +9,4 @@ pub mod bounds;
 pub mod http;
 pub mod redis;
 pub mod settings;
+pub mod stats;

@@ -40,8 +40,11 @@ use crate::edge::bounds::{self, TooFewFiles};
 use crate::edge::http::api::Api;
 use crate::edge::http::connection_migration::ConnectionMigration;
 use crate::edge::http::server::Server;
+use crate::edge::http::stats::HttpStats;
+use crate::edge::redis::stats::RedisStats;
 use crate::edge::redis::{self, batching::Gather, info::About, run::Port};
 use crate::edge::settings::Settings;
+use crate::edge::stats::RequestStats;
 use crate::peer::{Hello, Me, PeerListener, Peers};
 use crate::peer_service::Handler;
 use crate::planted::Bug;
@@ -168,6 +171,7 @@ pub fn open(
     let cap = |size: crate::config::Size| Cap { max_bytes: size.0 };
     let (copies, hints) =
         (cap(config.handoff.standins_max_bytes), cap(config.handoff.hints_max_bytes));
+    let requests = Arc::new(RequestStats::default());
     let shared = Shared {
         coordination: Arc::default(),
         identity,
@@ -183,8 +187,8 @@ pub fn open(
         replica,
         views: Arc::new(Views::new(View::blank(identity.node, datacenter))),
         control,
-        http_stats: Arc::default(),
-        redis_stats: Arc::default(),
+        http_stats: Arc::new(HttpStats::new(requests.clone())),
+        redis_stats: Arc::new(RedisStats::new(requests)),
         peer_stats: Arc::default(),
         pressure: Arc::default(),
         drain,
@@ -515,7 +519,7 @@ fn redis_port(
 }
 
 fn taking_over(shared: &Arc<Shared>, world: &World, coordinate: &coordinator::Worker) -> Copying {
-    let (dir, http) = (&shared.config.node.data_dir, shared.http_stats.clone());
+    let (dir, requests) = (&shared.config.node.data_dir, shared.http_stats.requests.clone());
     Copying {
         replica: coordinate.replica.clone(),
         views: coordinate.views.clone(),
@@ -523,7 +527,7 @@ fn taking_over(shared: &Arc<Shared>, world: &World, coordinate: &coordinator::Wo
         moving: shared.moving.clone(),
         files: SmallFiles::new(world.disk.clone(), world.maintenance.clone(), dir),
         stored: Cell::new(None),
-        felt: Rc::new(move || http.waited()),
+        felt: Rc::new(move || requests.waited()),
     }
 }
 
@@ -548,9 +552,9 @@ fn start_background_tasks(
     };
     tasks.push(tokio::task::spawn_local(handoff_task.run()));
     if coordinate.replica.trees().is_on() {
-        let (http, peers) = (shared.http_stats.clone(), shared.served.clone());
+        let (requests, peers) = (shared.http_stats.requests.clone(), shared.served.clone());
         let served: Rc<dyn Fn() -> u64> =
-            Rc::new(move || http.answered_ever() + peers.load(Ordering::Relaxed));
+            Rc::new(move || requests.completed() + peers.load(Ordering::Relaxed));
         let scrub = TreeScrub {
             replica: coordinate.replica.clone(),
             repairs: shared.repairs.clone(),

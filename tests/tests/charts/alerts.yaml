@@ -40,6 +40,42 @@ tests:
       - {series: 'kvasir_disk_size_bytes{namespace="ns",kvasir_dev_cluster="demo",pod="a"}', values: '100000000000x120'}
     promql_expr_test:
       - {expr: 'count by (alertname, alertstate) (ALERTS)', eval_time: 2h, exp_samples: [{labels: '{alertname="KvasirStorageFailed", alertstate="firing"}', value: 1}]}
+  - name: Redis requests fail and are slow, beside far more healthy HTTP requests
+    interval: 1m
+    input_series:
+      - {series: 'kvasir_requests_total{namespace="ns",kvasir_dev_cluster="demo",api="http",op="get",class="2xx"}', values: '0+100000x30'}
+      - {series: 'kvasir_requests_total{namespace="ns",kvasir_dev_cluster="demo",api="redis",op="get",class="2xx"}', values: '0+90x30'}
+      - {series: 'kvasir_requests_total{namespace="ns",kvasir_dev_cluster="demo",api="redis",op="get",class="5xx"}', values: '0+10x30'}
+      - {series: 'kvasir_request_duration_seconds_bucket{namespace="ns",kvasir_dev_cluster="demo",api="http",op="get",le="1"}', values: '0+100000x30'}
+      - {series: 'kvasir_request_duration_seconds_bucket{namespace="ns",kvasir_dev_cluster="demo",api="http",op="get",le="5"}', values: '0+100000x30'}
+      - {series: 'kvasir_request_duration_seconds_bucket{namespace="ns",kvasir_dev_cluster="demo",api="http",op="get",le="+Inf"}', values: '0+100000x30'}
+      - {series: 'kvasir_request_duration_seconds_bucket{namespace="ns",kvasir_dev_cluster="demo",api="redis",op="get",le="1"}', values: '0+50x30'}
+      - {series: 'kvasir_request_duration_seconds_bucket{namespace="ns",kvasir_dev_cluster="demo",api="redis",op="get",le="5"}', values: '0+100x30'}
+      - {series: 'kvasir_request_duration_seconds_bucket{namespace="ns",kvasir_dev_cluster="demo",api="redis",op="get",le="+Inf"}', values: '0+100x30'}
+    promql_expr_test:
+      - expr: 'count by (alertname, api) (ALERTS{alertstate="firing",api!=""})'
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="KvasirRequestsFail", api="redis"}', value: 1}
+          - {labels: '{alertname="KvasirSlow", api="redis"}', value: 1}
+  - name: HTTP requests fail and are slow, beside far more healthy Redis requests
+    interval: 1m
+    input_series:
+      - {series: 'kvasir_requests_total{namespace="ns",kvasir_dev_cluster="demo",api="redis",op="get",class="2xx"}', values: '0+100000x30'}
+      - {series: 'kvasir_requests_total{namespace="ns",kvasir_dev_cluster="demo",api="http",op="get",class="2xx"}', values: '0+90x30'}
+      - {series: 'kvasir_requests_total{namespace="ns",kvasir_dev_cluster="demo",api="http",op="get",class="5xx"}', values: '0+10x30'}
+      - {series: 'kvasir_request_duration_seconds_bucket{namespace="ns",kvasir_dev_cluster="demo",api="redis",op="get",le="1"}', values: '0+100000x30'}
+      - {series: 'kvasir_request_duration_seconds_bucket{namespace="ns",kvasir_dev_cluster="demo",api="redis",op="get",le="5"}', values: '0+100000x30'}
+      - {series: 'kvasir_request_duration_seconds_bucket{namespace="ns",kvasir_dev_cluster="demo",api="redis",op="get",le="+Inf"}', values: '0+100000x30'}
+      - {series: 'kvasir_request_duration_seconds_bucket{namespace="ns",kvasir_dev_cluster="demo",api="http",op="get",le="1"}', values: '0+50x30'}
+      - {series: 'kvasir_request_duration_seconds_bucket{namespace="ns",kvasir_dev_cluster="demo",api="http",op="get",le="5"}', values: '0+100x30'}
+      - {series: 'kvasir_request_duration_seconds_bucket{namespace="ns",kvasir_dev_cluster="demo",api="http",op="get",le="+Inf"}', values: '0+100x30'}
+    promql_expr_test:
+      - expr: 'count by (alertname, api) (ALERTS{alertstate="firing",api!=""})'
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="KvasirRequestsFail", api="http"}', value: 1}
+          - {labels: '{alertname="KvasirSlow", api="http"}', value: 1}
   - name: everything that can be wrong
     interval: 1m
     input_series:

@@ -1,9 +1,15 @@
 //! Redis clients of three nodes that are killed with SIGKILL and stopped again and again: what was acknowledged stays.
+//! Their commands count in request metrics and in the pacing of background work.
 
+use std::rc::Rc;
+
+use bytes::Bytes;
+use hyper::Method;
 use kvasir_tests::check::Demand;
-use kvasir_tests::load::Plan;
+use kvasir_tests::load::http::Ask;
 use kvasir_tests::load::run::Aim;
-use kvasir_tests::process::{Cluster, Load, run};
+use kvasir_tests::load::{Plan, RedisClient, TcpDial};
+use kvasir_tests::process::{Cluster, Load, PATIENCE, run};
 
 const KEYS: u32 = 32;
 /// Operations that must end while a node is down, and while one stands still.
@@ -44,5 +50,47 @@ fn nodes_are_killed_and_stopped_and_no_acknowledged_write_is_lost() {
         cluster.until_handed_back().await;
         let demand = Demand { operations: 6 * ENOUGH, ok_percent: 90, settled_keys: KEYS as usize };
         load.judged(&cluster, demand).await.assert_good();
+    });
+}
+
+#[test]
+#[ignore = "starts real nodes: tests/run slow"]
+fn commands_count_in_request_metrics_and_pacing() {
+    run(async {
+        let mut cluster = Cluster::formed_for_redis(2, 2, &[]).await;
+        let (client, servers) =
+            (RedisClient::new(Rc::new(TcpDial), PATIENCE), cluster.redis_servers());
+        let send = async |lines: &[&'static str]| {
+            let commands: Vec<Vec<_>> =
+                lines.iter().map(|line| line.split(' ').map(Bytes::from).collect()).collect();
+            client.ask(&servers[0], &commands).await.expect("replies");
+        };
+        // A listing asks its client to pause only if other clients were served meanwhile.
+        let until = std::time::Instant::now() + PATIENCE;
+        loop {
+            let listing = cluster.ask(0, Ask::new(Method::GET, "/v1/kv/default"));
+            let (page, ()) = tokio::join!(listing, send(&["GET a"]));
+            let page: serde_json::Value =
+                serde_json::from_slice(&page.expect("a page").body).expect("JSON");
+            if page["rest_ms"].as_u64().is_some_and(|ms| ms > 0) {
+                break;
+            }
+            assert!(std::time::Instant::now() < until, "listings do not yield to Redis clients");
+        }
+        send(&["SET a 1", "SET b 1", "HGET a field"]).await;
+        cluster.kill(1);
+        send(&["SET a 2"]).await;
+        let page = cluster.admin(0, Method::GET, "/metrics", None).await.expect("a page").text();
+        for line in [
+            r#"kvasir_requests_total{api="redis",op="put",class="2xx"} 2"#,
+            r#"kvasir_requests_total{api="redis",op="put",class="5xx"} 1"#,
+            r#"kvasir_requests_total{api="redis",op="get",class="4xx"} 1"#,
+            r#"kvasir_requests_total{api="http",op="put",class="2xx"} 0"#,
+            r#"kvasir_request_duration_seconds_count{api="redis",op="put"} 3"#,
+            r#"kvasir_problems_total{api="redis",code="wrongtype"} 1"#,
+            r#"kvasir_inflight_requests{api="redis"} 0"#,
+        ] {
+            assert!(page.lines().any(|found| found == line), "no {line} in\n{page}");
+        }
     });
 }

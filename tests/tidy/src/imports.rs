@@ -132,6 +132,7 @@ const NODE: &[Row] = &[
     ("coordinator", &["batcher", "world", "planted", "config", "peer", "replica"]),
     ("edge/access", &["remote", "config"]),
     ("edge/admission", &["backpressure", "coordinator"]),
+    ("edge/stats", &[]),
     (
         "edge/http",
         &[
@@ -142,6 +143,7 @@ const NODE: &[Row] = &[
             "coordinator",
             "edge/access",
             "edge/admission",
+            "edge/stats",
         ],
     ),
     (
@@ -154,6 +156,7 @@ const NODE: &[Row] = &[
             "edge/admission",
             "edge/http",
             "batcher",
+            "edge/stats",
         ],
     ),
     ("edge/accept", &["world", "remote", "edge/http"]),
@@ -191,6 +194,7 @@ const NODE: &[Row] = &[
             "edge/bounds",
             "edge/http",
             "edge/redis",
+            "edge/stats",
         ],
     ),
     ("peer_service", &["planted", "peer", "replica", "cluster", "coordinator", "edge/http"]),
@@ -220,6 +224,7 @@ const NODE: &[Row] = &[
             "edge/http",
             "edge/redis",
             "edge/settings",
+            "edge/stats",
         ],
     ),
     ("main", &["config", "faults", "serve"]),

@@ -39,7 +39,7 @@ use super::problem::{Code, Problem};
 use super::query::{self, Asked, Query};
 use super::restores;
 use super::server::Handler;
-use super::stats::{HttpStats, Operation, Raised};
+use super::stats::HttpStats;
 use super::write;
 use crate::backpressure::Pressure;
 use crate::coordinator::{
@@ -47,6 +47,7 @@ use crate::coordinator::{
 };
 use crate::edge::access::{Access, Wish, shown};
 use crate::edge::admission::{BATCH, Gate, ONE};
+use crate::edge::stats::{Operation, Raised};
 use crate::remote::Remote;
 
 /// The client API over one coordinator; one per worker.

@@ -28,11 +28,12 @@ use super::get::{self, put_tag};
 use super::headers::{Conditions, REPLICAS, Verdict};
 use super::problem::{Code, Problem};
 use super::query::Query;
-use super::stats::{HttpStats, Operation};
+use super::stats::HttpStats;
 use super::write;
 use crate::coordinator::{
     Caller, Coordinator, GetOutcome, ListPage, ListRequest, ListedKey, PAGE_KEYS_MAX,
 };
+use crate::edge::stats::Operation;
 use kvasir_core::date::rfc3339;
 
 /// Keys of a page where the client does not say.

@@ -36,7 +36,8 @@ use super::framing::Fault;
 use super::limits::HttpLimits;
 use super::open_connections::{Counted, Open, USED_WITHIN};
 use super::problem::{Code, Problem};
-use super::stats::{HttpStats, Operation, Raised};
+use super::stats::HttpStats;
+use crate::edge::stats::{Operation, Raised};
 use crate::remote::Remote;
 use kvasir_core::date::http_date;
 

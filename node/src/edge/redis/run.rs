@@ -3,7 +3,6 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -267,11 +266,5 @@ impl<C: Coordinator + 'static> Port<C> {
             }
             _ => None,
         })
-    }
-
-    /// Counts an answer.
-    pub fn count(&self, answer: &Answer) {
-        self.stats.commands.fetch_add(1, Relaxed);
-        self.stats.errors.fetch_add(u64::from(matches!(answer, Answer::Error(_))), Relaxed);
     }
 }

@@ -16,8 +16,10 @@ use super::codec::{Answer, Fault, READ_BYTES, Reader};
 use super::reply_buffer::Out;
 use super::run::Port;
 use super::session::Session;
+use super::stats::PipelineStats;
 use crate::coordinator::Coordinator;
 use crate::edge::http::server::Accept;
+use crate::edge::stats::Operation;
 use crate::remote::Remote;
 
 /// Commands of a pipeline that are worked on together, before their answers are sent.
@@ -121,7 +123,7 @@ impl<C: Coordinator + 'static> Server<C> {
                 session.answer(&self.port, commands, &mut out).await;
             }
             if let Some(fault) = &fault {
-                out.add(&Answer::Error(format!("ERR {fault}")), false);
+                self.reject(format!("ERR {fault}"), &mut out);
             }
             if !out.bytes().is_empty() {
                 self.send(stream, &mut out).await?;
@@ -137,7 +139,7 @@ impl<C: Coordinator + 'static> Server<C> {
             if reader.claimed() > READ_BYTES {
                 held = self.port.budget.take(reader.claimed());
                 if held.is_none() {
-                    out.add(&Answer::Error(NO_MEMORY.to_string()), false);
+                    self.reject(NO_MEMORY.to_string(), &mut out);
                     self.send(stream, &mut out).await?;
                     return Err("not enough memory to buffer the command");
                 }
@@ -163,6 +165,13 @@ impl<C: Coordinator + 'static> Server<C> {
                 return Ok(());
             }
         }
+    }
+
+    /// Replies to a command that could not be read.
+    fn reject(&self, message: String, out: &mut Out) {
+        let answer = Answer::Error(message);
+        PipelineStats::start(&self.port.stats, 1).completed(Operation::Other, &answer);
+        out.add(&answer, false);
     }
 
     async fn send<S: AsyncWrite + Unpin>(

@@ -6,18 +6,21 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use kvasir_core::access::Rights;
 use kvasir_core::ring::DATABASES;
+use smallvec::SmallVec;
 
 use super::auth::{Caller, rights};
 use super::codec::Answer;
 use super::command::{Planned, integer};
 use super::reply_buffer::Out;
 use super::run::{Port, Sent};
+use super::stats::{PipelineStats, key_operation, session_operation};
 use super::table::{Command, Run, find};
 use super::{info, unsupported};
 use crate::backpressure::Unread;
 use crate::coordinator::Coordinator;
 use crate::edge::access::Access;
 use crate::edge::http::body::Taken;
+use crate::edge::stats::Operation;
 use crate::remote::Remote;
 
 /// Most commands of a transaction.
@@ -35,6 +38,16 @@ enum Queued {
     Session(Vec<Bytes>),
     /// Its arguments cannot be: the others of the transaction run.
     Wrong(Answer),
+}
+
+impl Queued {
+    fn operation(&self) -> Operation {
+        match self {
+            Self::Keys(_, planned) => key_operation(planned),
+            Self::Session(args) => session_operation(&args[0]),
+            Self::Wrong(_) => Operation::Other,
+        }
+    }
 }
 
 /// The state of one connection.
@@ -74,32 +87,36 @@ impl Session {
         commands: Vec<Vec<Bytes>>,
         out: &mut Out,
     ) {
+        let stats = &mut PipelineStats::start(&port.stats, commands.len());
         let mut together = Vec::with_capacity(commands.len());
         for args in commands {
             let understood = self.understand(port, &args);
+            let operation = understood.as_ref().map_or(Operation::Other, Queued::operation);
+            stats.received(operation, &args);
             match understood {
                 Ok(Queued::Keys(_, planned)) if self.queue.is_none() => {
                     together.push(planned);
                     continue;
                 }
-                Ok(_) | Err(_) => self.run(port, &mut together, out).await,
+                Ok(_) | Err(_) => self.run(port, &mut together, out, stats).await,
             }
             let answer = match (understood, &mut self.queue) {
                 (Err(answer), queue) => {
                     self.void |= queue.is_some();
                     answer
                 }
-                (Ok(Queued::Session(args)), None) => self.session(port, &args).await,
+                (Ok(Queued::Session(args)), None) => self.session(port, &args, stats).await,
                 (Ok(Queued::Wrong(answer)), None) => answer,
                 (Ok(Queued::Session(args)), Some(_)) if ends_a_transaction(&args[0]) => {
-                    self.session(port, &args).await
+                    self.session(port, &args, stats).await
                 }
                 (Ok(queued), Some(queue)) => {
                     let bytes = args.iter().map(|word| word.len() + WORD_BYTES).sum();
                     match port.budget.take(bytes).filter(|_| queue.len() < QUEUED_MAX) {
                         Some(room) => {
                             queue.push((queued, room));
-                            Answer::Word("QUEUED")
+                            self.say(operation, &Answer::Word("QUEUED"), out, stats);
+                            continue;
                         }
                         None => {
                             self.void = true;
@@ -112,17 +129,25 @@ impl Session {
                 }
                 (Ok(Queued::Keys(..)), None) => unreachable!("taken along above"),
             };
-            self.say(port, &answer, out);
+            stats.completed(operation, &answer);
+            self.say(operation, &answer, out, stats);
             if self.ends {
                 return;
             }
         }
-        self.run(port, &mut together, out).await;
+        self.run(port, &mut together, out, stats).await;
     }
 
-    fn say<C: Coordinator + 'static>(&self, port: &Port<C>, answer: &Answer, out: &mut Out) {
-        port.count(answer);
+    fn say(
+        &self,
+        operation: Operation,
+        answer: &Answer,
+        out: &mut Out,
+        stats: &mut PipelineStats<'_>,
+    ) {
+        let before = out.bytes().len();
         out.add(answer, self.resp3);
+        stats.replied(operation, answer, out.bytes().len() - before);
     }
 
     async fn run<C: Coordinator + 'static>(
@@ -130,12 +155,17 @@ impl Session {
         port: &Port<C>,
         together: &mut Vec<Planned>,
         out: &mut Out,
+        stats: &mut PipelineStats<'_>,
     ) {
         if !together.is_empty() {
+            let operations: SmallVec<[_; 64]> = together.iter().map(key_operation).collect();
             let shown = port.shown();
             let answers =
                 port.run(self.database, (std::mem::take(together), Sent::Pipeline), &shown).await;
-            answers.iter().for_each(|answer| self.say(port, answer, out));
+            for (operation, answer) in operations.into_iter().zip(&answers) {
+                stats.completed(operation, answer);
+                self.say(operation, answer, out, stats);
+            }
         }
     }
 
@@ -203,6 +233,7 @@ impl Session {
         &mut self,
         port: &Port<C>,
         args: &[Bytes],
+        stats: &mut PipelineStats<'_>,
     ) -> Answer {
         let name = args[0].to_ascii_uppercase();
         if let Err(refused) = self.may_ask(port, &name) {
@@ -218,7 +249,7 @@ impl Session {
                 Some(_) => Answer::OK,
                 None => error("ERR DISCARD without MULTI"),
             },
-            b"EXEC" => return self.exec(port).await,
+            b"EXEC" => return self.exec(port, stats).await,
             b"SCAN" => return port.scan(self.database, args).await.unwrap_or_else(|error| error),
             b"KEYS" => {
                 return port.keys(self.database, &args[1]).await.unwrap_or_else(|error| error);
@@ -395,13 +426,18 @@ impl Session {
     }
 
     /// Runs a transaction: one write for each key, and nothing that holds several keys together.
-    async fn exec<C: Coordinator + 'static>(&mut self, port: &Port<C>) -> Answer {
+    async fn exec<C: Coordinator + 'static>(
+        &mut self,
+        port: &Port<C>,
+        stats: &mut PipelineStats<'_>,
+    ) -> Answer {
         let Some(queue) = self.queue.take() else { return error("ERR EXEC without MULTI") };
         if self.void {
             return error("EXECABORT Transaction discarded because of previous errors.");
         }
         let (queue, _rooms): (Vec<_>, Vec<_>) = queue.into_iter().unzip();
         let (mut answers, mut together, shown) = (Vec::new(), Vec::new(), port.shown());
+        let operations: Vec<_> = queue.iter().map(Queued::operation).collect();
         for queued in queue {
             match queued {
                 Queued::Keys(command, planned) => match self.may(port, command, &planned) {
@@ -414,7 +450,7 @@ impl Session {
                 },
                 Queued::Session(args) => {
                     answers.extend(port.run_all(self.database, &mut together, &shown).await);
-                    answers.push(Box::pin(self.session(port, &args)).await);
+                    answers.push(Box::pin(self.session(port, &args, stats)).await);
                 }
                 Queued::Wrong(answer) => {
                     answers.extend(port.run_all(self.database, &mut together, &shown).await);
@@ -423,6 +459,9 @@ impl Session {
             }
         }
         answers.extend(port.run_all(self.database, &mut together, &shown).await);
+        for (operation, answer) in operations.into_iter().zip(&answers) {
+            stats.completed(operation, answer);
+        }
         Answer::List(answers)
     }
 }

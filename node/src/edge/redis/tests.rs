@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,6 +38,7 @@ use crate::edge::access::failures::Port as Of;
 use crate::edge::admission::Gate;
 use crate::edge::http::body::Budget;
 use crate::edge::http::buckets::{Buckets, SettingsError};
+use crate::edge::stats::{Operation, Protocol};
 use crate::remote::{Remote, Shown};
 
 /// A store that takes everything, and in which no key is. Only at once, keys that begin with `near` hold their names.
@@ -314,5 +316,49 @@ fn answers_leave_in_order_also_where_the_connection_keeps_bytes_back() {
         let mut said = vec![0; expected.len()];
         tokio::time::timeout(patience, client.read_exact(&mut said)).await.unwrap().unwrap();
         assert_eq!(String::from_utf8_lossy(&said), expected);
+    });
+}
+
+/// Commands that succeeded, that were the client's mistake, and that the node failed.
+fn outcomes(talk: &Talk, operation: Operation) -> [u64; 3] {
+    let stats = talk.port.stats.requests.of(Protocol::Redis, operation);
+    [1, 3, 4].map(|class| stats.by_class[class].load(Relaxed))
+}
+
+#[test]
+fn commands_are_counted_by_operation_and_outcome() {
+    run(async {
+        let mut talk = Talk::new(None);
+        talk.say("GET a; SET a 1; GET ; PING; DEL a; NOSUCH; SCAN 0; RESET; QUIT; GET a").await;
+        assert_eq!(outcomes(&talk, Operation::Get), [1, 1, 0]);
+        assert_eq!(outcomes(&talk, Operation::Put), [1, 0, 0]);
+        assert_eq!(outcomes(&talk, Operation::Delete), [1, 0, 0]);
+        assert_eq!(outcomes(&talk, Operation::List), [0, 0, 1]);
+        assert_eq!(outcomes(&talk, Operation::Other), [3, 1, 0]);
+        let stats = &talk.port.stats;
+        let problems: Vec<_> = stats.problems().filter(|(_, count)| *count > 0).collect();
+        assert_eq!(problems, [("err", 2), ("tryagain", 1)]);
+        let totals = [&stats.commands, &stats.errors, &stats.in_flight];
+        assert_eq!(totals.map(|count| count.load(Relaxed)), [9, 3, 0]);
+        let put = stats.requests.of(Protocol::Redis, Operation::Put);
+        assert_eq!((put.request_bytes.load(Relaxed), put.response_bytes.load(Relaxed)), (5, 5));
+    });
+}
+
+#[test]
+fn commands_of_a_transaction_are_counted_with_the_outcome_and_latency_of_exec() {
+    run(async {
+        let mut talk = Talk::new(None);
+        talk.say("MULTI; SET a 1; SET b 1; GET a").await;
+        assert_eq!(outcomes(&talk, Operation::Put), [0, 0, 0]);
+        // EXEC waits for the database to be created until it times out.
+        talk.port.known.set(0);
+        talk.port.timeout = Duration::from_millis(20);
+        std::mem::forget(talk.port.making.lock().await);
+        talk.says(&[("EXEC", "*3\r\n-TRYAGAIN")]).await;
+        assert_eq!(outcomes(&talk, Operation::Put), [0, 0, 2]);
+        let (count, us) = talk.port.stats.requests.waited();
+        assert!(count == 3 && us >= 3 * 20_000, "{count} commands took {us} us");
+        assert_eq!(talk.port.stats.requests.completed(), 5);
     });
 }

@@ -8,49 +8,48 @@ use super::{Labels, Page, pairs};
 use crate::backpressure::{Full, PressureStats, Work};
 use crate::edge::bounds::Bounds;
 use crate::edge::http::problem::Code;
-use crate::edge::http::stats::{HttpStats, LATENCY_BOUNDS_US, Operation};
+use crate::edge::http::stats::HttpStats;
 use crate::edge::redis::stats::RedisStats;
+use crate::edge::stats::{LATENCY_BOUNDS_US, Operation, OperationStats, Protocol};
+
+/// The `api` and `op` labels of an operation, and its counts.
+type Series<'a> = ([(&'static str, &'static str); 2], &'a OperationStats);
 
 impl Page {
     pub(super) fn clients(&mut self, stats: &HttpStats, redis: &RedisStats) {
-        const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
-        let labels: Vec<_> = Operation::ALL
-            .into_iter()
-            .flat_map(|op| (1..5).map(move |class| (op, class)))
-            .map(|(op, class)| {
-                let count = stats.of(op).by_class[class].load(Relaxed);
-                ([("api", "http"), ("op", op.name()), ("class", CLASSES[class])], count)
-            })
-            .collect();
-        let rows: Vec<(Labels<'_>, u64)> = labels.iter().map(|(l, n)| (&l[..], *n)).collect();
-        self.counters("requests_total", "Completed HTTP requests, by status class.", &rows);
-        self.latencies(stats);
-        let by_op = |count: fn(&crate::edge::http::stats::OperationStats) -> &AtomicU64| {
-            Operation::ALL
-                .map(|op| ([("api", "http"), ("op", op.name())], count(stats.of(op)).load(Relaxed)))
-        };
-        for (name, help, rows) in [
-            (
-                "request_bytes_total",
-                "Bytes of HTTP request bodies received.",
-                by_op(|s| &s.request_bytes),
-            ),
-            (
-                "response_bytes_total",
-                "Bytes of HTTP response bodies.",
-                by_op(|s| &s.response_bytes),
-            ),
-        ] {
-            let rows: Vec<(Labels<'_>, u64)> = rows.iter().map(|(l, n)| (&l[..], *n)).collect();
-            self.counters(name, help, &rows);
-        }
+        let of_http = Operation::ALL.map(|op| ([("api", "http"), ("op", op.name())], stats.of(op)));
+        let of_redis = Operation::ALL.map(|op| {
+            ([("api", "redis"), ("op", op.name())], redis.requests.of(Protocol::Redis, op))
+        });
+        self.requests(&[of_http, of_redis].concat());
         let labels: Vec<_> = Code::ALL
             .iter()
             .map(|code| ([("api", "http"), ("code", code.name())], stats.problems(*code)))
+            .chain(redis.problems().map(|(code, n)| ([("api", "redis"), ("code", code)], n)))
             .collect();
         let rows: Vec<(Labels<'_>, u64)> = labels.iter().map(|(l, n)| (&l[..], *n)).collect();
-        self.counters("problems_total", "HTTP error responses, by error code.", &rows);
+        self.counters("problems_total", "Error responses, by error code.", &rows);
         self.connections(stats, redis);
+    }
+
+    fn requests(&mut self, series: &[Series<'_>]) {
+        let mut labels = Vec::new();
+        for ([api, op], stats) in series {
+            for (class, count) in ["2xx", "3xx", "4xx", "5xx"].into_iter().zip(&stats.by_class[1..])
+            {
+                labels.push(([*api, *op, ("class", class)], count.load(Relaxed)));
+            }
+        }
+        let rows: Vec<(Labels<'_>, u64)> = labels.iter().map(|(l, n)| (&l[..], *n)).collect();
+        self.counters("requests_total", "Completed requests, by status class.", &rows);
+        self.latencies(series);
+        let rows = |count: fn(&OperationStats) -> &AtomicU64| -> Vec<(Labels<'_>, u64)> {
+            series.iter().map(|(l, stats)| (&l[..], count(stats).load(Relaxed))).collect()
+        };
+        let help = "Bytes of HTTP request bodies and Redis arguments received.";
+        self.counters("request_bytes_total", help, &rows(|stats| &stats.request_bytes));
+        let help = "Bytes of HTTP response bodies and Redis replies.";
+        self.counters("response_bytes_total", help, &rows(|stats| &stats.response_bytes));
     }
 
     fn connections(&mut self, stats: &HttpStats, redis: &RedisStats) {
@@ -62,8 +61,9 @@ impl Page {
         self.gauges("connections", help, &open.map(|(api, count)| (api, count as f64)));
         let help = "Client connections migrated from the accepting worker to another.";
         self.gauges("connections_packed", help, &[(http, read(&stats.guests) as f64)]);
-        let help = "HTTP requests in flight.";
-        self.gauges("inflight_requests", help, &[(http, read(&stats.in_flight) as f64)]);
+        let help = "Requests in flight.";
+        let in_flight = [(http, &stats.in_flight), (of_redis, &redis.in_flight)];
+        self.gauges("inflight_requests", help, &in_flight.map(|(api, n)| (api, read(n) as f64)));
         let help = "Bytes of request bodies currently buffered.";
         self.gauges("body_bytes", help, &[(http, read(&stats.body_bytes) as f64)]);
         let help = "Client connections accepted.";
@@ -88,9 +88,8 @@ impl Page {
         self.counter("redis_errors_total", help, read(&redis.errors));
     }
 
-    fn latencies(&mut self, stats: &HttpStats) {
-        let metrics = Operation::ALL.into_iter().map(|op| {
-            let stats = stats.of(op);
+    fn latencies(&mut self, series: &[Series<'_>]) {
+        let metrics = series.iter().map(|(labels, stats)| {
             let mut count = 0;
             let bounds = LATENCY_BOUNDS_US.iter().map(|us| *us as f64 / 1e6);
             let buckets = bounds.zip(&stats.latency).map(|(bound, cell)| {
@@ -106,11 +105,11 @@ impl Page {
             let beyond = stats.latency[LATENCY_BOUNDS_US.len()].load(Relaxed);
             histogram.set_sample_count(count + beyond);
             histogram.set_sample_sum(stats.latency_sum_us.load(Relaxed) as f64 / 1e6);
-            let mut metric = Metric::from_label(pairs(&[("api", "http"), ("op", op.name())]));
+            let mut metric = Metric::from_label(pairs(labels));
             metric.set_histogram(histogram);
             metric
         });
-        let help = "HTTP request latency, from receiving the headers to the response.";
+        let help = "Latency from receiving the HTTP headers or Redis pipeline to the response.";
         let metrics = metrics.collect();
         self.family("request_duration_seconds", MetricType::HISTOGRAM, help, metrics);
     }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::edge::http::stats::Operation;
+use crate::edge::stats::Operation;
 
 /// The status and the lines of a list that is asked for as lines.
 async fn lines(bench: &Bench, target: &str) -> (String, Vec<Value>) {

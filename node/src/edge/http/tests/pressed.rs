@@ -6,7 +6,7 @@ use tokio::time::{Instant, advance, sleep};
 
 use super::slow::{Channel, until_closed};
 use super::*;
-use crate::edge::http::stats::Operation;
+use crate::edge::stats::Operation;
 
 fn refused(reply: &Reply) -> bool {
     if reply.status != 503 {
