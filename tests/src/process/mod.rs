@@ -110,6 +110,8 @@ pub struct Node {
     pub dir: PathBuf,
     /// Words before the command of its next start: whatever runs a program with a difference.
     pub before: Vec<String>,
+    /// The binary of its next start; none: the one under test.
+    pub program: Option<PathBuf>,
     /// Variables of its next start.
     pub variables: Vec<(String, String)>,
     data: PathBuf,
@@ -145,7 +147,8 @@ impl Cluster {
         Self::on_loopback(&["dc1"; 3], &[])
     }
 
-    fn on_loopback(datacenters: &[&str], sets: &[&str]) -> Self {
+    /// A node on loopback in each of these data centers, not started yet.
+    pub fn on_loopback(datacenters: &[&str], sets: &[&str]) -> Self {
         let base = ports(datacenters.len());
         let at = |port: u16| format!("127.0.0.1:{port}");
         let place = |(i, datacenter): (u16, &&str)| Place {
@@ -178,6 +181,7 @@ impl Cluster {
                 datacenter: place.datacenter.unwrap_or_else(|| "dc1".to_string()),
                 dir,
                 before: Vec::new(),
+                program: None,
                 variables: Vec::new(),
                 child: None,
             }
@@ -207,9 +211,7 @@ impl Cluster {
     /// As [`Self::formed`], and every node serves Redis clients. Database 0 lets nobody stand in for owners.
     pub async fn formed_for_redis(count: usize, n: usize, sets: &[&str]) -> Self {
         let mut cluster = Self::on_loopback(&vec!["dc1"; count], sets);
-        for (node, at) in cluster.redis_servers().into_iter().enumerate() {
-            cluster.nodes[node].variables.push(("KVASIR_REDIS__LISTEN".to_string(), at));
-        }
+        cluster.enable_redis();
         cluster.start_all().await;
         cluster.form(count, n).await;
         let mut ask = Ask::new(Method::PUT, "/v1/buckets/redis-0");
@@ -217,6 +219,13 @@ impl Cluster {
         let made = cluster.ask(0, ask).await.expect("an answer");
         assert_eq!(made.status, 200, "{}", made.text());
         cluster
+    }
+
+    /// Opens the Redis port of every node from its next start.
+    pub fn enable_redis(&mut self) {
+        for (node, at) in self.redis_servers().into_iter().enumerate() {
+            self.nodes[node].variables.push(("KVASIR_REDIS__LISTEN".to_string(), at));
+        }
     }
 
     /// Where Redis clients find each node: 300 above the port of its client API.
@@ -279,7 +288,7 @@ impl Cluster {
             .append(true)
             .open(node.dir.join("log"))
             .expect("a log file");
-        let program = binary().into_os_string();
+        let program = node.program.clone().unwrap_or_else(binary).into_os_string();
         let mut words = node.before.iter().map(OsString::from).chain([program, "serve".into()]);
         let mut command = Command::new(words.next().unwrap_or_default());
         command.args(words).envs(node.variables.iter().cloned());

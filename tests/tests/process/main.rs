@@ -1,5 +1,6 @@
 //! Real nodes as processes on loopback, run by `tests/run slow`.
 //! `faults`, `full_disks` and `power_cut` need root on Linux and are run by `tests/run root`.
+//! `upgrade` needs an old binary and is run by `tests/run upgrade`.
 
 mod access;
 mod backup;
@@ -21,3 +22,4 @@ mod packing;
 mod power_cut;
 mod redis;
 mod scale;
+mod upgrade;

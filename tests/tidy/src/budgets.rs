@@ -17,6 +17,9 @@ const UNSAFE: &[(&str, &str)] = &[(
     "tests/src/power/volume.rs",
     "the ioctl that cuts the power of a file system has no safe wrapper",
 )];
+/// Commands that run ignored tests but are not in `.ci/run`, each with its reason.
+const OUTSIDE_CI: &[(&str, &str)] =
+    &[("tests/run upgrade", "it builds an old commit, which a shallow clone lacks")];
 /// Words that stand for work left undone. Split so that this file does not name itself.
 const UNDONE: &[&str] = &[
     concat!("TO", "DO"),
@@ -150,14 +153,19 @@ fn nothing_is_left_undone() {
 #[test]
 fn ignored_tests_name_the_command_that_runs_them() {
     let run = std::fs::read_to_string(crate::top().join(".ci/run")).expect(".ci/run is there");
+    let known: Vec<&str> =
+        run.lines().chain(OUTSIDE_CI.iter().map(|(command, _)| *command)).collect();
     let mut found = Vec::new();
     for source in sources() {
         for line in source.text.lines().filter(|line| line.trim().starts_with("#[ignore")) {
             let command = line.rsplit_once(": ").and_then(|(_, rest)| rest.strip_suffix("\"]"));
-            if !command.is_some_and(|command| run.lines().any(|line| line.ends_with(command))) {
+            if !command.is_some_and(|command| known.iter().any(|line| line.ends_with(command))) {
                 found.push(format!("{}: {line}", source.path));
             }
         }
     }
-    none("an ignored test whose reason does not end with a command of .ci/run", found);
+    none(
+        "an ignored test whose reason does not end with a command of .ci/run or OUTSIDE_CI",
+        found,
+    );
 }

@@ -1,0 +1,150 @@
+//! Requests that must all succeed, sent through every running node. Each key is written once, so no
+//! later write can hide a loss. The pipelines are long enough to be sent to peers in batches.
+
+use bytes::Bytes;
+use hyper::Method;
+use kvasir_tests::check::replicas::{Held, converged};
+use kvasir_tests::load::http::Ask;
+use kvasir_tests::load::resp::Reply;
+use kvasir_tests::process::Cluster;
+
+use super::clients::redis_client;
+use super::eventually;
+
+/// Keys of each type in a probe.
+const KEYS: usize = 6;
+
+/// A consistency level. Each has a bucket of its name and a Redis database.
+#[derive(Clone, Copy, Debug)]
+pub enum Level {
+    Quorum,
+    /// A quorum would hide one replica that rejects the frames of another version.
+    All,
+}
+
+impl Level {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Quorum => "quorum",
+            Self::All => "all",
+        }
+    }
+
+    pub fn database(self) -> u8 {
+        self as u8
+    }
+}
+
+/// The keys that one node wrote in one state of the cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Probe {
+    id: usize,
+    level: Level,
+    writer: usize,
+}
+
+/// All probes so far.
+#[derive(Default)]
+pub struct Probes(Vec<Probe>);
+
+impl Probes {
+    pub async fn write(&mut self, cluster: &Cluster, level: Level) -> Vec<Probe> {
+        let first = self.0.len();
+        for writer in cluster.running() {
+            let probe = Probe { id: self.0.len(), level, writer };
+            probe.write(cluster).await;
+            self.0.push(probe);
+        }
+        self.0[first..].to_vec()
+    }
+
+    /// Each node reads what the one before it wrote.
+    pub async fn write_and_read(&mut self, cluster: &Cluster, level: Level) {
+        let readers = cluster.running().into_iter().cycle().skip(1);
+        for (probe, reader) in self.write(cluster, level).await.into_iter().zip(readers) {
+            probe.read(cluster, reader).await;
+        }
+    }
+
+    pub async fn read_all(&self, cluster: &Cluster) {
+        for (probe, reader) in self.0.iter().zip(cluster.running().into_iter().cycle()) {
+            probe.read(cluster, reader).await;
+        }
+    }
+}
+
+impl Probe {
+    /// Each number is part of a key and its value.
+    fn numbers(self) -> std::ops::Range<usize> {
+        self.id * KEYS + 1..(self.id + 1) * KEYS + 1
+    }
+
+    fn request(self, method: Method, n: usize) -> Ask {
+        Ask::new(method, format!("/v1/kv/{}/string-{n}", self.level.name()))
+    }
+
+    async fn write(self, cluster: &Cluster) {
+        let mut commands = Vec::new();
+        for n in self.numbers() {
+            let mut put = self.request(Method::PUT, n);
+            put.body = n.to_string().into();
+            let answer = cluster.ask(self.writer, put).await.expect("a response");
+            assert_eq!(answer.status, 204, "{self:?}: {}", answer.text());
+            commands.extend([
+                (format!("SET string-{n} {n}"), Reply::Word("OK".into())),
+                (format!("INCRBY counter-{n} {n}"), Reply::Number(n as i64)),
+                (format!("HSET hash-{n} field {n}"), Reply::Number(1)),
+            ]);
+        }
+        self.pipeline(cluster, self.writer, commands).await;
+    }
+
+    async fn read(self, cluster: &Cluster, node: usize) {
+        let mut commands = Vec::new();
+        for n in self.numbers() {
+            let answer = cluster.ask(node, self.request(Method::GET, n)).await.expect("a response");
+            assert_eq!(answer.text(), n.to_string(), "{self:?} at node {node}");
+            let reads = [
+                format!("GET string-{n}"),
+                format!("GET counter-{n}"),
+                format!("HGET hash-{n} field"),
+            ];
+            commands.extend(reads.map(|read| (read, Reply::Bytes(n.to_string().into()))));
+        }
+        self.pipeline(cluster, node, commands).await;
+    }
+
+    /// Sends commands in one pipeline and compares their replies.
+    async fn pipeline(self, cluster: &Cluster, node: usize, mut commands: Vec<(String, Reply)>) {
+        commands.insert(0, (format!("SELECT {}", self.level.database()), Reply::Word("OK".into())));
+        let words =
+            |line: &str| line.split(' ').map(|word| Bytes::from(word.to_string())).collect();
+        let sent: Vec<Vec<Bytes>> = commands.iter().map(|(line, _)| words(line)).collect();
+        let replies = redis_client().ask(&cluster.redis_servers()[node], &sent).await;
+        for ((line, expected), reply) in commands.iter().zip(replies.expect("replies")) {
+            assert_eq!(&reply, expected, "{self:?}: {line} at node {node}");
+        }
+    }
+
+    /// Waits until all owners store the same strings. Reading replicas directly avoids read repair.
+    pub async fn until_replicated(self, cluster: &Cluster) {
+        for bucket in [self.level.name(), &format!("redis-{}", self.level.database())] {
+            eventually(async || {
+                let mut held = Vec::new();
+                for key in self.numbers().map(|n| format!("string-{n}")) {
+                    for node in cluster.running() {
+                        let read = cluster.replica(node, bucket, key.as_bytes()).await;
+                        let read = serde_json::from_value(read).expect("a replica read");
+                        held.push(Held { key: key.clone(), read });
+                    }
+                }
+                let differing = converged(&held);
+                differing
+                    .is_empty()
+                    .then_some(())
+                    .ok_or(format!("{self:?} in {bucket}: {differing:?}"))
+            })
+            .await;
+        }
+    }
+}
