@@ -38,10 +38,14 @@ impl Rollout {
         let old =
             std::env::var_os("OLD_KVASIR").expect("OLD_KVASIR is not set. try: tests/run upgrade");
         cluster.nodes.iter_mut().for_each(|node| node.program = Some(PathBuf::from(&old)));
+        // Unoptimized nodes that share a few cores must not shed the probes as overload.
+        cluster.set("workers.late_max=5s");
         cluster.enable_redis();
         cluster.start_all().await;
         cluster.form_with(cluster.nodes.len(), replication).await;
-        for (level, sloppy) in [(Level::Quorum, sloppy), (Level::All, false)] {
+        for (level, sloppy) in
+            [(Level::Quorum, sloppy), (Level::All, false), (Level::Three, sloppy)]
+        {
             let mut settings = json!({ "r": level.name(), "w": level.name(), "sloppy": sloppy });
             declare(&cluster, level.name(), &settings).await;
             settings["mode"] = "redis".into();
@@ -86,7 +90,8 @@ impl Rollout {
         cluster.until_all_say(node, &id, &["down"]).await;
         clients.assert_served(cluster).await;
         probes.write_and_read(cluster, Level::Quorum).await;
-        let missed = probes.write(cluster, Level::Quorum).await;
+        let mut missed = probes.write(cluster, Level::Quorum).await;
+        missed.extend(probes.write(cluster, Level::Three).await);
 
         cluster.restart(node).await;
         println!("{:.0?}: node {node} is back", started.elapsed());

@@ -20,6 +20,8 @@ pub enum Level {
     Quorum,
     /// A quorum would hide one replica that rejects the frames of another version.
     All,
+    /// With N = 3 and an owner down, this needs a fallback replica. A quorum leaves only a hint.
+    Three,
 }
 
 impl Level {
@@ -27,6 +29,7 @@ impl Level {
         match self {
             Self::Quorum => "quorum",
             Self::All => "all",
+            Self::Three => "3",
         }
     }
 
