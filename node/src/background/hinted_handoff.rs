@@ -17,8 +17,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::LocalBoxFuture;
-use futures_util::stream::{self, StreamExt};
+use futures_util::future::{LocalBoxFuture, join_all};
+
 use kvasir_core::hinted_handoff::Handoff;
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::Durability;
@@ -40,6 +40,8 @@ const ROUND: Duration = Duration::from_millis(500);
 const ANSWER: Duration = Duration::from_secs(5);
 /// Entries on their way at once.
 const AT_ONCE: usize = 16;
+/// Shelves of one pass. Most hold too few entries to fill a batch.
+const SHELVES_AT_ONCE: usize = 64;
 /// Copies of which it is remembered who stored them; beyond that some are sent once more.
 const REMEMBERED: usize = 65_536;
 
@@ -101,14 +103,21 @@ impl HintedHandoff {
                     agenda.anew(self.standins.shelves().filled(), Instant::now());
                     around = Some(now);
                 }
-                let Some(shelf) = agenda.next(Instant::now()) else { break };
+                let shelves: Vec<_> = std::iter::from_fn(|| agenda.next(Instant::now()))
+                    .take(SHELVES_AT_ONCE)
+                    .collect();
+                if shelves.is_empty() {
+                    break;
+                }
                 let (silent, failed, gave) = Default::default();
                 let (view, formed, copies) = (&*view, &*formed, &copies);
                 let pass = Pass { view, formed, silent, failed, gave, copies };
-                let through = self.shelf(&pass, shelf).await;
-                let empty = !self.standins.shelves().is_filled(shelf);
-                let look = Look { through, gave: pass.gave.get(), empty };
-                agenda.looked(shelf, look, Instant::now());
+                let through = self.deliver(&pass, &shelves).await;
+                for shelf in shelves {
+                    let empty = !self.standins.shelves().is_filled(shelf);
+                    let look = Look { through, gave: pass.gave.get(), empty };
+                    agenda.looked(shelf, look, Instant::now());
+                }
             }
         }
     }
@@ -120,25 +129,32 @@ impl HintedHandoff {
         Some((view, formed))
     }
 
-    /// Looks at everything on a shelf. False if something is worth trying again soon.
-    async fn shelf(&self, pass: &Pass<'_>, shelf: Shelf) -> bool {
-        let mut from = None;
-        loop {
-            let chunk = match self.standins.piece(shelf, from.as_ref()).await {
-                Ok(chunk) => chunk,
-                Err(error) => {
-                    tracing::warn!(%error, "cannot read the hint store");
-                    return false;
+    /// Delivers what is on these shelves, a batch at a time. False if something is worth trying again soon.
+    async fn deliver(&self, pass: &Pass<'_>, shelves: &[Shelf]) -> bool {
+        let (mut entries, each) = (Vec::new(), |(key, value)| self.entry(pass, key, value));
+        for shelf in shelves {
+            let mut from = None;
+            loop {
+                match self.standins.piece(*shelf, from.take().as_ref()).await {
+                    Ok(chunk) => {
+                        entries.extend(chunk.entries);
+                        from = chunk.next;
+                    }
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot read the hint store");
+                        pass.failed.set(true);
+                    }
                 }
-            };
-            let each = |(key, value)| self.entry(pass, key, value);
-            let work = stream::iter(chunk.entries).for_each_concurrent(AT_ONCE, each);
-            work.await;
-            match chunk.next {
-                Some(next) => from = Some(next),
-                None => return pass.silent.borrow().is_empty() && !pass.failed.get(),
+                while entries.len() >= AT_ONCE {
+                    join_all(entries.drain(..AT_ONCE).map(each)).await;
+                }
+                if from.is_none() {
+                    break;
+                }
             }
         }
+        join_all(entries.into_iter().map(each)).await;
+        pass.silent.borrow().is_empty() && !pass.failed.get()
     }
 
     async fn entry(&self, pass: &Pass<'_>, key: TableKey, value: Bytes) {

@@ -125,9 +125,9 @@ fn redis_reads_keep_hedging_after_the_initial_budget() {
             for _ in 0..20 {
                 said(&client, 0, "GET first").await;
             }
-            sim.slow(1 + round % 2, Duration::from_millis(50));
+            sim.pause(1 + round % 2, true);
             assert_eq!(said(&client, 0, "GET first").await, Reply::Bytes("1".into()));
-            sim.slow(1 + round % 2, Duration::ZERO);
+            sim.pause(1 + round % 2, false);
         }
         let hedged = sim.metric(0, "kvasir_coordinator_reads_hedged_total").await;
         let withheld = sim.metric(0, "kvasir_coordinator_read_hedges_withheld_total").await;
