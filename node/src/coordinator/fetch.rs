@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{Either, ready};
 use kvasir_core::id::NodeId;
-use kvasir_core::version::SiblingSet;
+
 use kvasir_storage::ReadError;
 use tokio::time::{Instant, timeout_at};
 
@@ -22,17 +22,13 @@ use crate::peer::{Offer, Operation, Refusal, Reply};
 pub(super) struct Version {
     /// None if it holds nothing.
     pub digest: Option<[u8; 16]>,
-    /// None if only the digest was requested.
-    pub set: Option<SiblingSet>,
+    /// The encoded sibling set; none if only the digest was requested.
+    pub set: Option<Bytes>,
 }
 
 impl Version {
-    fn decode(plan: &Plan, set: &Bytes) -> Result<Self, Refusal> {
-        let failed = |error| Refusal::ReadFailed(format!("cannot decode the record: {error}"));
-        Ok(Self {
-            digest: plan.formed.digest(set),
-            set: Some(SiblingSet::decode_shared(set).map_err(failed)?),
-        })
+    fn of(plan: &Plan, set: Bytes) -> Self {
+        Self { digest: plan.formed.digest(&set), set: Some(set) }
     }
 }
 
@@ -56,7 +52,7 @@ impl Message for Fetch {
 
     fn complete(sent: Envelope<Self>, _: &Worker, node: NodeId, reply: Result<Reply, Refusal>) {
         let version = reply.and_then(|reply| match (reply, sent.message) {
-            (Reply::Set(set), _) => Version::decode(&sent.plan, &set),
+            (Reply::Set(set), _) => Ok(Version::of(&sent.plan, set)),
             (Reply::Digest(digest), Self::Digest(_)) => Ok(Version { digest, set: None }),
             (other, _) => Err(other.unexpected()),
         });
@@ -137,7 +133,7 @@ impl Worker {
         found: Result<Option<Bytes>, ReadError>,
     ) -> Result<Version, Refusal> {
         self.check(plan)?;
-        Version::decode(plan, &self.replica.encoded_set(&plan.key, found)?)
+        Ok(Version::of(plan, self.replica.encoded_set(&plan.key, found)?))
     }
 
     /// Reads a fallback replica, which may be on this node.
@@ -152,7 +148,7 @@ impl Worker {
         }
         let (standins, plan) = (self.standins.clone(), plan.clone());
         responder.spawn(node, async move {
-            Version::decode(&plan, &standins.read(&plan.key).await?.encode().into())
+            Ok(Version::of(&plan, standins.read(&plan.key).await?.encode().into()))
         });
     }
 }

@@ -60,6 +60,7 @@ pub(super) async fn held_by_enough(
             if let Response::Done(result) = response
                 && silent.remove(&node)
                 && let Ok(Version { set: Some(set), .. }) = result
+                && let Ok(set) = SiblingSet::decode_shared(&set)
             {
                 sets.push((node, set));
             }

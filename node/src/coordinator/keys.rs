@@ -32,15 +32,17 @@ pub(super) async fn run(worker: &Worker, mut request: KeysRequest, tell: Tell<'_
             planned.iter().filter(|(_, plan, ..)| plan.owns()).map(|(_, plan, ..)| &plan.key),
         );
         let (reads, writes) = (FuturesUnordered::new(), FuturesUnordered::new());
-        for (index, plan, key, steps) in planned {
+        for (index, plan, key, steps) in &mut planned {
+            let index = *index;
             if steps.iter().all(|step| step.what.looks()) {
                 reads.push(
-                    async move { tell(index, look(worker, &plan, request, &key, &steps).await) },
+                    async move { tell(index, look(worker, plan, request, key, steps).await) },
                 );
                 continue;
             }
             let (caller, bucket, deadline) =
                 (request.caller, request.bucket.clone(), request.deadline);
+            let (plan, key, steps) = (plan.clone(), std::mem::take(key), std::mem::take(steps));
             let update = KeyRequest::Update(UpdateRequest { caller, bucket, key, steps, deadline });
             writes.push(async move {
                 match route::run(worker, plan, &update).await {
@@ -86,7 +88,7 @@ pub(super) fn read_cached(
     steps: &mut dyn Iterator<Item = &(Bytes, Step)>,
     tell: &mut dyn FnMut(Told) -> bool,
 ) {
-    let local = |plan: &Plan| read::is_local(plan, plan.settings.r);
+    let local = |plan: &Plan| plan.reads_locally(plan.settings.r);
     let planned: Vec<_> = steps
         .map_while(|(key, step)| Some((worker.plan(bucket, key).ok().filter(local)?, step)))
         .collect();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use kvasir_core::hinted_handoff::Fallbacks;
 use kvasir_core::id::NodeId;
-use kvasir_core::quorum::{Level, LevelError, Tally};
+use kvasir_core::quorum::{Level, LevelError, Progress, Tally};
 use kvasir_core::ring::{Partition, Seat};
 use smallvec::SmallVec;
 
@@ -37,6 +37,16 @@ pub struct Owner {
     pub rebuilding: bool,
 }
 
+/// An empty tally, from which those of requests are cloned.
+#[derive(Debug)]
+struct Template {
+    level: Level,
+    reads: bool,
+    /// The local replica alone meets the level.
+    is_local: bool,
+    tally: Tally,
+}
+
 /// See the module.
 #[derive(Debug)]
 pub struct Placement {
@@ -45,9 +55,9 @@ pub struct Placement {
     /// Sent with each message, so that replicas notice a stale coordinator.
     pub route: Route,
     /// The local data center first, and in each the preferred nodes first.
-    pub owners: Vec<Owner>,
-    /// Empty tallies by level, and whether they count reads.
-    tallies: RefCell<Vec<((Level, bool), Tally)>>,
+    pub owners: SmallVec<[Owner; 3]>,
+
+    tallies: RefCell<SmallVec<[Template; 2]>>,
 }
 
 impl Placement {
@@ -60,7 +70,7 @@ impl Placement {
             ring.version(partition).ok_or_else(|| RequestError::NotServing {
                 reason: "the cluster document names no owner of this key".to_string(),
             })?;
-        let mut owners = Vec::new();
+        let mut owners = SmallVec::<[Owner; 3]>::new();
         for slot in ring.seats(partition) {
             owners.extend(slot.writers.iter().map(|&node| Owner {
                 node,
@@ -122,26 +132,40 @@ impl Placement {
 
     /// An empty tally for a write.
     pub(super) fn write_tally(&self, level: Level) -> Result<Tally, LevelError> {
-        self.tally(level, false)
+        self.template(level, false, |template| template.tally.clone())
     }
 
     /// An empty tally for a read.
     pub(super) fn read_tally(&self, level: Level) -> Result<Tally, LevelError> {
-        self.tally(level, true)
+        self.template(level, true, |template| template.tally.clone())
     }
 
-    fn tally(&self, level: Level, reads: bool) -> Result<Tally, LevelError> {
+    /// Whether a read needs no other replica than this node's.
+    pub(super) fn reads_locally(&self, level: Level) -> bool {
+        self.template(level, true, |template| template.is_local).unwrap_or(false)
+    }
+
+    fn template<T>(
+        &self,
+        level: Level,
+        reads: bool,
+        get: impl FnOnce(&Template) -> T,
+    ) -> Result<T, LevelError> {
         let mut tallies = self.tallies.borrow_mut();
-        if let Some((_, tally)) = tallies.iter().find(|(of, _)| *of == (level, reads)) {
-            return Ok(tally.clone());
+        if let Some(template) =
+            tallies.iter().find(|known| (known.level, known.reads) == (level, reads))
+        {
+            return Ok(get(template));
         }
         let nodes =
             |slot: &Seat| if reads { Vec::from_iter(slot.reader) } else { slot.writers.clone() };
         let slots = self.formed.ring.seats(self.route.partition).iter();
         let slots: Vec<_> = slots.map(|slot| (nodes(slot), &slot.datacenter)).collect();
         let tally = Tally::over(level, &slots, &self.view.datacenter)?;
-        tallies.push(((level, reads), tally.clone()));
-        Ok(tally)
+        let me = self.owner(self.view.me).filter(|me| !me.moving);
+        let is_local = me.is_some_and(|me| tally.clone().ack(me.node) == Ok(Progress::Done));
+        tallies.push(Template { level, reads, is_local, tally });
+        Ok(get(&tallies[tallies.len() - 1]))
     }
 }
 

@@ -42,7 +42,7 @@ pub(super) enum Event<T> {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Stop {
     Failed(RequestError),
-    /// The partition's entry changed, in the document of this epoch or before.
+    /// It must start again, once the document of this epoch has arrived.
     Replan(u64),
 }
 

@@ -26,6 +26,12 @@ use crate::peer::{Delta, Refusal};
 /// The timeout of a repair that no client waits for.
 const BACKGROUND: Duration = Duration::from_secs(2);
 
+/// Replicas that agree need no repair, unless one is moving: its successor may lack the record.
+pub(super) fn is_needed(plan: &Plan, replies: &Replies<[u8; 16]>) -> bool {
+    let was_read = |node| replies.resolved().any(|(other, _)| other == node);
+    !replies.agree() || plan.owners.iter().any(|owner| owner.moving && was_read(owner.node))
+}
+
 /// Returns what the client gets, and how many replicas held it before.
 pub(super) async fn repair(
     worker: &Worker,
@@ -34,6 +40,9 @@ pub(super) async fn repair(
     (replies, read): (&Replies<[u8; 16]>, &Tally),
     options: &Options,
 ) -> Result<(SiblingSet, u32), Stop> {
+    if !replies.agree() {
+        Metrics::count(&worker.metrics.differing);
+    }
     let delta = Delta { set: set.encode().into(), durability: Durability::Group };
     let merged = plan.formed.digest(&delta.set);
     let agreed = replies.resolved().filter(|(_, digest)| *digest == merged).count() as u32;

@@ -120,7 +120,15 @@ impl Handler {
         let for_clients =
             items.iter().filter(|item| !matches!(item.operation, Operation::Handoff(_)));
         self.served.fetch_add(for_clients.count() as u64, Relaxed);
-        self.worker.replica.prefetch(items.iter().map(|item| &item.key));
+        let replica = &self.worker.replica;
+        let keys = |but: fn(&Operation) -> bool| {
+            items.iter().filter(move |item| !but(&item.operation)).map(|item| &item.key)
+        };
+        keys(|operation| matches!(operation, Operation::Read | Operation::ReadDigest(None)))
+            .for_each(|key| replica.trees().tree().prepare(key.hash()));
+        replica
+            .store()
+            .prefetch(keys(|operation| matches!(operation, Operation::ReadDigest(Some(_)))));
         let scope =
             Rc::new(Scope { handler: self, head, view, formed, listed: self.listed(from), _pass });
         let unstarted = Some((scope, items.into_iter().enumerate()));

@@ -251,3 +251,25 @@ async fn beside_a_writer_a_digest_is_offered_only_with_its_own_leaf() {
     };
     LocalSet::new().run_until(story).await;
 }
+
+#[tokio::test]
+async fn a_record_that_does_not_decode_never_counts_but_fails_no_read_that_can_do_without_it() {
+    let scenario = async {
+        let (first, _other) = equal_owners().await;
+        let mut record = Record::merged(set_by(9, &VALUE)).encode();
+        record.pop();
+        first
+            .worker
+            .replica
+            .store()
+            .put(&key(), record.into(), kvasir_storage::Durability::Memory)
+            .await
+            .unwrap();
+        assert!(matches!(read(&first).await, Err(RequestError::QuorumNotReached { .. })));
+        let PutRequest { caller, bucket, key, w: r, sloppy, deadline, .. } =
+            put(&"b".into(), &"k".into());
+        let one = first.worker.get(GetRequest { caller, bucket, key, r, sloppy, deadline }).await;
+        assert_eq!(one.unwrap().set, set_by(9, &VALUE));
+    };
+    LocalSet::new().run_until(scenario).await;
+}

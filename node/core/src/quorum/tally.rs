@@ -50,13 +50,13 @@ struct Slot {
     owners: Range<usize>,
 }
 
-/// The part of a tally that responses do not change.
+/// The part of a tally that responses do not change. For three replicas it is one allocation, to save cache misses.
 #[derive(Debug)]
 struct Layout {
     /// Each with the index of its slot.
-    owners: Vec<(NodeId, usize)>,
-    slots: Vec<Slot>,
-    needs: Vec<Need>,
+    owners: SmallVec<[(NodeId, usize); 3]>,
+    slots: SmallVec<[Slot; 3]>,
+    needs: SmallVec<[Need; 1]>,
     quorum: bool,
 }
 
@@ -88,16 +88,32 @@ pub struct Shortage {
 /// The count of one request over the replicas of one key.
 ///
 /// Cloning an empty tally and counting owners do not allocate, so the keys of a partition start from one template.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub struct Tally {
     layout: Rc<Layout>,
     /// Fallback nodes, each with the index of its slot.
     fallbacks: Vec<(NodeId, usize)>,
     /// Of the owners, then of the fallback nodes.
     answers: SmallVec<[Answer; 16]>,
+    /// What they amount to for each slot.
+    states: SmallVec<[Answer; 16]>,
     /// Indexes of the counted answers, in order of arrival.
     acks: SmallVec<[u16; 8]>,
     progress: Progress,
+}
+
+/// The derived one would clone element by element.
+impl Clone for Tally {
+    fn clone(&self) -> Self {
+        Self {
+            layout: self.layout.clone(),
+            fallbacks: self.fallbacks.clone(),
+            answers: SmallVec::from_slice(&self.answers),
+            states: SmallVec::from_slice(&self.states),
+            acks: SmallVec::from_slice(&self.acks),
+            progress: self.progress,
+        }
+    }
 }
 
 impl Tally {
@@ -128,8 +144,8 @@ impl Tally {
         let mut names: Vec<&str> = replicas.iter().map(|(_, name)| name.as_ref()).collect();
         names.sort_unstable();
         names.dedup();
-        let mut slots = Vec::with_capacity(replicas.len());
-        let mut owners: Vec<(NodeId, usize)> = Vec::with_capacity(replicas.len());
+        let mut slots = SmallVec::with_capacity(replicas.len());
+        let mut owners = SmallVec::<[(NodeId, usize); 3]>::new();
         let mut sizes = vec![0_u32; names.len()];
         for (nodes, name) in replicas {
             let datacenter = names.partition_point(|other| *other < name.as_ref());
@@ -146,12 +162,15 @@ impl Tally {
         let quorum = is_quorum(&needs, &sizes);
         let mut tally = Self {
             answers: smallvec![Answer::Outstanding; owners.len()],
-            layout: Rc::new(Layout { owners, slots, needs, quorum }),
+            states: smallvec![Answer::Outstanding; slots.len()],
+            layout: Rc::new(Layout { owners, slots, needs: needs.into_iter().collect(), quorum }),
             fallbacks: Vec::new(),
             acks: SmallVec::new(),
             progress: Progress::NeedMore,
         };
-        tally.recount();
+        for slot in 0..replicas.len() {
+            tally.recount(slot);
+        }
         Ok(tally)
     }
 
@@ -161,25 +180,26 @@ impl Tally {
         if self.answers[index] == Answer::Acknowledged {
             return Ok(self.progress);
         }
-        let before = self.state(slot);
+        let before = self.states[slot];
         self.answers[index] = Answer::Acknowledged;
-        if before != Answer::Acknowledged && self.state(slot) == Answer::Acknowledged {
+        self.recount(slot);
+        if before != Answer::Acknowledged && self.states[slot] == Answer::Acknowledged {
             let owners = self.layout.slots[slot].owners.clone();
             for counted in if owners.contains(&index) { owners } else { index..index + 1 } {
                 self.acks.push(counted as u16);
             }
         }
-        Ok(self.recount())
+        Ok(self.progress)
     }
 
     /// Notes that a node will not acknowledge: it refused, its link broke, or its time is up. An
     /// acknowledgement that was already counted stays.
     pub fn fail(&mut self, node: NodeId) -> Result<Progress, LevelError> {
-        let (index, _) = self.find(node)?;
+        let (index, slot) = self.find(node)?;
         if self.answers[index] == Answer::Outstanding {
             self.answers[index] = Answer::Failed;
         }
-        Ok(self.recount())
+        Ok(self.recount(slot))
     }
 
     /// Lets `stand_in` answer in the place of `owner`. The two share one slot, so that both
@@ -200,7 +220,7 @@ impl Tally {
         }
         self.fallbacks.push((stand_in, slot));
         self.answers.push(Answer::Outstanding);
-        Ok(self.recount())
+        Ok(self.recount(slot))
     }
 
     /// Where the request stands.
@@ -242,7 +262,7 @@ impl Tally {
 
     /// Whether the slot of a node can no longer count without a new fallback node.
     pub fn is_vacant(&self, node: NodeId) -> bool {
-        self.find(node).is_ok_and(|(_, slot)| self.state(slot) == Answer::Failed)
+        self.find(node).is_ok_and(|(_, slot)| self.states[slot] == Answer::Failed)
     }
 
     /// The first owner of the slot in which a node counts.
@@ -292,15 +312,25 @@ impl Tally {
     /// The first of `waiting` that has to be asked as well: with the answers of those in `asked` that have
     /// not failed the level would not be reached. None where it would, or where nobody waiting helps.
     pub fn next_to_ask(&self, asked: &[NodeId], waiting: &[NodeId]) -> Option<NodeId> {
-        let hoped = |slot: &usize| match self.state(*slot) {
+        let hoped = |slot: &usize| match self.states[*slot] {
             Answer::Outstanding => {
                 let owners = &self.layout.owners[self.layout.slots[*slot].owners.clone()];
                 owners.iter().all(|(node, _)| asked.contains(node))
             }
             state => state == Answer::Acknowledged,
         };
-        let short = |need: &Need| (self.scope(need).filter(hoped).count() as u32) < need.required;
-        waiting.iter().copied().find(|node| self.any_need_of(*node, short))
+        let short = self.layout.needs.iter().filter(|need| {
+            let required = need.required as usize;
+            asked.len() + self.acks.len() < required
+                || self.scope(need).filter(hoped).count() < required
+        });
+        let helps = |need: &Need, node: &NodeId| {
+            self.find(*node).is_ok_and(|(_, slot)| need.counts(&self.layout.slots[slot]))
+        };
+        short
+            .filter_map(|need| waiting.iter().position(|node| helps(need, node)))
+            .min()
+            .map(|index| waiting[index])
     }
 
     /// The nodes that have not answered yet, owners before fallback nodes.
@@ -317,7 +347,11 @@ impl Tally {
         self.layout.quorum
     }
 
-    fn recount(&mut self) -> Progress {
+    /// An answer in this slot has changed. A slot needs all of its owners, or any of its fallback nodes.
+    fn recount(&mut self, slot: usize) -> Progress {
+        let owners = self.answers[self.layout.slots[slot].owners.clone()].iter().copied();
+        self.states[slot] =
+            self.fallback_answers(slot).fold(owners.min().unwrap_or(Answer::Failed), Answer::max);
         self.progress = Progress::Done;
         for need in &self.layout.needs {
             let (counted, open) = self.within(need);
@@ -332,12 +366,6 @@ impl Tally {
         self.progress
     }
 
-    /// A slot needs all of its owners, or any of its fallback nodes.
-    fn state(&self, slot: usize) -> Answer {
-        let owners = self.answers[self.layout.slots[slot].owners.clone()].iter().copied();
-        self.fallback_answers(slot).fold(owners.min().unwrap_or(Answer::Failed), Answer::max)
-    }
-
     fn fallback_answers(&self, slot: usize) -> impl Iterator<Item = Answer> {
         let indexes = self.fallbacks.iter().enumerate().filter(move |(_, (_, of))| *of == slot);
         indexes.map(|(index, _)| self.answers[self.layout.owners.len() + index])
@@ -350,7 +378,9 @@ impl Tally {
     /// Slots within the scope of a need that are acknowledged, and those that still may be.
     fn within(&self, need: &Need) -> (u32, u32) {
         let (mut counted, mut open) = (0, 0);
-        for state in self.scope(need).map(|slot| self.state(slot)) {
+        for (&state, _) in
+            self.states.iter().zip(&self.layout.slots).filter(|(_, slot)| need.counts(slot))
+        {
             counted += u32::from(state == Answer::Acknowledged);
             open += u32::from(state == Answer::Outstanding);
         }

@@ -28,7 +28,7 @@ struct Prepared {
     owners: Vec<Owner>,
     seats: Vec<Seat>,
     /// The state of each slot.
-    places: Vec<Place<NodeId>>,
+    places: smallvec::SmallVec<[Place<NodeId>; 3]>,
     /// Version and hash of its entry.
     version: (u64, u64),
 }

@@ -458,11 +458,7 @@ impl Page {
                 "Writes reissued to supersede a newer version found on a replica.",
                 &figures.covering_rounds,
             ),
-            (
-                "cross_center_writes",
-                "Frames that carried a write to another data center.",
-                &figures.crossings,
-            ),
+            ("cross_center_writes", "Writes sent to another data center.", &figures.crossings),
             (
                 "relays_given_up",
                 "Times a forwarder in another data center failed, was slow or missed an owner.",
