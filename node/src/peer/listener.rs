@@ -15,19 +15,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::LocalBoxFuture;
 use kvasir_core::id::NodeId;
 use tokio::io::{AsyncWriteExt, WriteHalf, split};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::batch::{BATCH_BYTES, Item};
+use super::batch::BATCH_BYTES;
 use super::dedup::Repeats;
-use super::frame::{BODY_MAX_BYTES, Class, Frame, FrameKind, Header, Route};
+use super::frame::{BODY_MAX_BYTES, Class, Frame, FrameKind, Header};
+use super::handler::{Incoming, PeerHandler};
 use super::handshake::{Goodbye, HELLO_MAX_BYTES, Hello, Me};
 use super::message::{Refusal, Reply, Request};
 use super::outbox::{Outbox, Parcel, Wire};
-use super::parts::{self, Replies};
+use super::parts;
 use super::reader::{FrameReader, ReadEnd};
 use super::stats::{PeerStats, add};
 use crate::backpressure::{Permit, Pressure, Share};
@@ -80,52 +80,6 @@ impl Default for ListenerLimits {
             idle: Duration::from_secs(300),
             stall: Duration::from_secs(10),
         }
-    }
-}
-
-/// What the frame said about a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Incoming {
-    /// When the answer is of no use any more.
-    pub deadline: Instant,
-    /// What the connection is for.
-    pub class: Class,
-    /// The entry by which the sender routed it.
-    pub route: Option<Route>,
-    /// Generation of the sender from before the payload was read or minted.
-    pub generation: u64,
-}
-
-/// The node, as its peers see it.
-pub trait PeerHandler {
-    /// Answers a request. What goes wrong is a [`Reply::Refused`]. The answer to a notice is
-    /// dropped. The future is dropped at the deadline: a write must then be whole or absent.
-    fn handle(&self, from: NodeId, request: Request, head: Incoming) -> LocalBoxFuture<'_, Reply>;
-
-    /// Answers each item of a batch, under the same rules.
-    fn handle_batch(&self, from: NodeId, items: Vec<Item>, head: Incoming) -> Replies<'_>;
-
-    /// Whether an answer only tells what was read, where the request does not show that nothing was changed
-    /// ([`Request::only_reads`]).
-    fn only_tells(&self, _reply: &Reply) -> bool {
-        false
-    }
-
-    /// The generation of this node now, with which an answer is stamped whose work begins after this
-    /// call.
-    fn generation(&self) -> u64 {
-        0
-    }
-
-    /// Whether data may come from the process that said this hello: false while a later start of the
-    /// same node id is alive.
-    fn carries_its_id(&self, _hello: &Hello) -> bool {
-        true
-    }
-
-    /// Whether a request that arrives a second time is worked on again; true only where a test plants it.
-    fn takes_repeats(&self) -> bool {
-        false
     }
 }
 

@@ -418,23 +418,9 @@ impl Worker {
     /// Serves until the node drains, then finishes what is in flight. Must run inside a `LocalSet`.
     pub async fn run(self) {
         let Self { http, redis, peer, lending, shared, world } = self;
-        let coordinate = Rc::new(coordinator::Worker {
-            replica: shared.replica.clone(),
-            standins: shared.standins.clone(),
-            views: shared.views.clone(),
-            peers: Rc::new(peers(&shared, &world)),
-            metrics: shared.coordination.clone(),
-            latencies: Rc::default(),
-            batcher: Rc::default(),
-            placements: Rc::default(),
-            fetch: {
-                let control = shared.control.clone();
-                Rc::new(move |holder, epoch| control.pull(holder, epoch))
-            },
-            planted: world.planted,
-        });
+        let coordinator = Rc::new(new_coordinator(&shared, &world));
         let handler = Rc::new(Handler {
-            worker: coordinate.clone(),
+            worker: coordinator.clone(),
             control: shared.control.clone(),
             holder: shared.holder.clone(),
             moving: shared.moving.clone(),
@@ -443,7 +429,7 @@ impl Worker {
             started: Instant::now(),
             served: shared.served.clone(),
         });
-        let repairing = start_background_tasks(&shared, &world, &coordinate);
+        let repairing = start_background_tasks(&shared, &world, &coordinator);
         let (config, stats) = (shared.config.clone(), shared.peer_stats.clone());
         let late_max = config.workers.late_max.0;
         let pressure = Pressure::new(bounds::shares(&config), late_max, shared.pressure.clone());
@@ -459,7 +445,7 @@ impl Worker {
         let grace = shared.config.node.grace.0;
         let access = shared.access.on(Of::Http, &http.address());
         let (bounds, counts, felt) = (limits.clone(), stats.clone(), pressure.clone());
-        let api = Api::new(coordinate, settings, access, bounds, counts, felt);
+        let api = Api::new(coordinator, settings, access, bounds, counts, felt);
         let redis = redis.map(|listener| {
             let access = shared.access.on(Of::Redis, &listener.address());
             let port = redis_port(&shared, &api, access, &listener.address());
@@ -518,12 +504,30 @@ fn redis_port(
     }
 }
 
-fn taking_over(shared: &Arc<Shared>, world: &World, coordinate: &coordinator::Worker) -> Copying {
+fn new_coordinator(shared: &Arc<Shared>, world: &World) -> coordinator::Worker {
+    coordinator::Worker {
+        replica: shared.replica.clone(),
+        standins: shared.standins.clone(),
+        views: shared.views.clone(),
+        peers: Rc::new(peers(shared, world)),
+        metrics: shared.coordination.clone(),
+        latencies: Rc::default(),
+        batcher: Rc::default(),
+        placements: Rc::default(),
+        fetch: {
+            let control = shared.control.clone();
+            Rc::new(move |holder, epoch| control.pull(holder, epoch))
+        },
+        planted: world.planted,
+    }
+}
+
+fn taking_over(shared: &Arc<Shared>, world: &World, coordinator: &coordinator::Worker) -> Copying {
     let (dir, requests) = (&shared.config.node.data_dir, shared.http_stats.requests.clone());
     Copying {
-        replica: coordinate.replica.clone(),
-        views: coordinate.views.clone(),
-        peers: coordinate.peers.clone(),
+        replica: coordinator.replica.clone(),
+        views: coordinator.views.clone(),
+        peers: coordinator.peers.clone(),
         moving: shared.moving.clone(),
         files: SmallFiles::new(world.disk.clone(), world.maintenance.clone(), dir),
         stored: Cell::new(None),
@@ -536,36 +540,36 @@ fn taking_over(shared: &Arc<Shared>, world: &World, coordinate: &coordinator::Wo
 fn start_background_tasks(
     shared: &Arc<Shared>,
     world: &World,
-    coordinate: &coordinator::Worker,
+    coordinator: &coordinator::Worker,
 ) -> Vec<tokio::task::JoinHandle<()>> {
     if shared.repairing.swap(true, Ordering::Relaxed) {
         return Vec::new();
     }
-    let mut tasks = vec![tokio::task::spawn_local(taking_over(shared, world, coordinate).run())];
+    let mut tasks = vec![tokio::task::spawn_local(taking_over(shared, world, coordinator).run())];
     let handoff_task = HintedHandoff {
-        replica: coordinate.replica.clone(),
-        standins: coordinate.standins.clone(),
-        views: coordinate.views.clone(),
-        peers: coordinate.peers.clone(),
-        batcher: coordinate.batcher.clone(),
+        replica: coordinator.replica.clone(),
+        standins: coordinator.standins.clone(),
+        views: coordinator.views.clone(),
+        peers: coordinator.peers.clone(),
+        batcher: coordinator.batcher.clone(),
         hints_max_age: shared.config.handoff.hints_max_age.0,
     };
     tasks.push(tokio::task::spawn_local(handoff_task.run()));
-    if coordinate.replica.trees().is_on() {
+    if coordinator.replica.trees().is_on() {
         let (requests, peers) = (shared.http_stats.requests.clone(), shared.served.clone());
         let served: Rc<dyn Fn() -> u64> =
             Rc::new(move || requests.completed() + peers.load(Ordering::Relaxed));
         let scrub = TreeScrub {
-            replica: coordinate.replica.clone(),
+            replica: coordinator.replica.clone(),
             repairs: shared.repairs.clone(),
             interval: shared.config.repair.scrub_interval.0,
             served: served.clone(),
         };
         let comparing = AntiEntropy {
-            replica: coordinate.replica.clone(),
-            standins: coordinate.standins.clone(),
-            views: coordinate.views.clone(),
-            peers: coordinate.peers.clone(),
+            replica: coordinator.replica.clone(),
+            standins: coordinator.standins.clone(),
+            views: coordinator.views.clone(),
+            peers: coordinator.peers.clone(),
             repairs: shared.repairs.clone(),
             pace: shared.pace.clone(),
             served,
@@ -575,15 +579,15 @@ fn start_background_tasks(
     }
     let config = &shared.config.reclaim;
     let reclaiming = Reclaiming {
-        replica: coordinate.replica.clone(),
+        replica: coordinator.replica.clone(),
         holder: shared.holder.clone(),
-        views: coordinate.views.clone(),
-        peers: coordinate.peers.clone(),
+        views: coordinator.views.clone(),
+        peers: coordinator.peers.clone(),
         figures: shared.reclaim.clone(),
         min_age: config.min_age.0,
         pause: config.pause.0,
         rate: config.rate.0,
-        planted: coordinate.planted,
+        planted: coordinator.planted,
     };
     tasks.push(tokio::task::spawn_local(reclaiming.run()));
     tasks
