@@ -157,7 +157,8 @@ impl Pressure {
     /// Feels how late the worker is for as long as the worker lives, and tells it after each look at the timer.
     pub async fn run(&self, tell: impl Fn(Duration)) {
         loop {
-            while self.admission.borrow().is_idle() {
+            // Not a loop: a read from memory is over before this task wakes, and must start a pulse too.
+            if self.admission.borrow().is_idle() {
                 // With nothing to do the worker is in time, whatever it refuses.
                 self.feel(Duration::ZERO);
                 self.begun.notified().await;

@@ -244,7 +244,7 @@ pub enum Reply {
     AppliedAll(Vec<Told>),
     /// The answer to [`Request::Sum`]; none where the tree does not vouch for that part.
     Sum(Option<u64>),
-    /// A part of the response to [`Request::Batch`]: see [`Reply::append_to`].
+    /// A part of the response to [`Request::Batch`]: replies, each after the index of its item.
     Part(Bytes),
 }
 
