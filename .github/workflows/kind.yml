@@ -20,4 +20,4 @@ jobs:
         run: KVASIR_KUBE_LOAD="kind load image-archive --name kvasir" tests/run kube
       - name: What the pods said
         if: failure()
-        run: kubectl get pods --all-namespaces -o wide && kind export logs /tmp/kind-logs --name kvasir && tail -n 50 /tmp/kind-logs/*/containers/*kvasir* || true
+        run: (kubectl get pods --all-namespaces -o wide && kind export logs /tmp/kind-logs --name kvasir && tail -n 50 /tmp/kind-logs/*/containers/*kvasir*) || true
