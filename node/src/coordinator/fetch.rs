@@ -5,14 +5,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{Either, ready};
 use kvasir_core::id::NodeId;
-
 use kvasir_storage::ReadError;
-use tokio::time::{Instant, timeout_at};
 
 use super::inbox::{Responder, Response};
-use super::latency::SLOW;
 use super::outbox::{Envelope, Message};
 use super::plan::Plan;
 use super::worker::Worker;
@@ -24,11 +20,18 @@ pub(super) struct Version {
     pub digest: Option<[u8; 16]>,
     /// The encoded sibling set; none if only the digest was requested.
     pub set: Option<Bytes>,
+    /// Of the local replica: the Merkle tree leaf, if it did not change during the lookup.
+    leaf: Option<u64>,
 }
 
 impl Version {
     fn of(plan: &Plan, set: Bytes) -> Self {
-        Self { digest: plan.formed.digest(&set), set: Some(set) }
+        Self { digest: plan.formed.digest(&set), set: Some(set), leaf: None }
+    }
+
+    /// What saves a peer with the same leaf its lookup.
+    pub fn offer(&self) -> Option<Offer> {
+        Some(Offer { leaf: self.leaf?, digest: self.digest? })
     }
 }
 
@@ -53,7 +56,9 @@ impl Message for Fetch {
     fn complete(sent: Envelope<Self>, _: &Worker, node: NodeId, reply: Result<Reply, Refusal>) {
         let version = reply.and_then(|reply| match (reply, sent.message) {
             (Reply::Set(set), _) => Ok(Version::of(&sent.plan, set)),
-            (Reply::Digest(digest), Self::Digest(_)) => Ok(Version { digest, set: None }),
+            (Reply::Digest(digest), Self::Digest(_)) => {
+                Ok(Version { digest, set: None, leaf: None })
+            }
             (other, _) => Err(other.unexpected()),
         });
         sent.responder.respond(node, version);
@@ -88,52 +93,35 @@ impl Message for Fetch {
 }
 
 impl Worker {
-    /// Reads the local replica. Returns the offer that saves peers their lookup, which is worth a short wait for the disk.
+    /// Reads the local replica. If that needs the disk, the result goes to the responder instead.
     pub(super) fn fetch_local(
         &self,
         plan: &Rc<Plan>,
-        responder: Responder<Version>,
-    ) -> impl Future<Output = Option<Offer>> {
+        responder: impl FnOnce() -> Responder<Version>,
+    ) -> Option<Result<Version, Refusal>> {
         let leaf = self.replica.tree_leaf(&plan.key);
-        let mut ticket = match self.replica.store().get(&plan.key).try_take() {
-            Ok(found) => {
-                return Either::Left(ready(self.respond_locally(plan, leaf, found, &responder)));
-            }
+        let ticket = match self.replica.store().get(&plan.key).try_take() {
+            Ok(found) => return Some(self.local_version(plan, leaf, found)),
             Err(ticket) => ticket,
         };
-        Either::Right(Box::pin(async move {
-            let until = responder.deadline.min(Instant::now() + SLOW);
-            if let Ok(found) = timeout_at(until, &mut ticket).await {
-                return self.respond_locally(plan, leaf, found, &responder);
-            }
-            let (worker, plan) = (self.clone(), plan.clone());
-            responder.spawn(plan.view.me, async move { worker.local_version(&plan, ticket.await) });
-            None
-        }))
+        let (worker, plan) = (self.clone(), plan.clone());
+        responder()
+            .spawn(plan.view.me, async move { worker.local_version(&plan, leaf, ticket.await) });
+        None
     }
 
     /// `leaf` is from before the lookup.
-    fn respond_locally(
+    fn local_version(
         &self,
         plan: &Plan,
         leaf: Option<u64>,
         found: Result<Option<Bytes>, ReadError>,
-        responder: &Responder<Version>,
-    ) -> Option<Offer> {
-        let version = self.local_version(plan, found);
-        let digest = version.as_ref().ok().and_then(|version| version.digest);
-        responder.respond(plan.view.me, version);
-        let offer = Offer { leaf: leaf?, digest: digest? };
-        (self.replica.tree_leaf(&plan.key) == leaf).then_some(offer)
-    }
-
-    fn local_version(
-        &self,
-        plan: &Plan,
-        found: Result<Option<Bytes>, ReadError>,
     ) -> Result<Version, Refusal> {
         self.check(plan)?;
-        Ok(Version::of(plan, self.replica.encoded_set(&plan.key, found)?))
+        let version = Version::of(plan, self.replica.encoded_set(&plan.key, found)?);
+        let leaf =
+            leaf.filter(|_| version.digest.is_some() && self.replica.tree_leaf(&plan.key) == leaf);
+        Ok(Version { leaf, ..version })
     }
 
     /// Reads a fallback replica, which may be on this node.

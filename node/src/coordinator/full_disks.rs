@@ -49,7 +49,11 @@ pub(super) async fn held_by_enough(
     for round in 0..ROUNDS {
         for &node in &silent {
             match node == plan.view.me {
-                true => _ = worker.fetch_local(plan, inbox.responder()).await,
+                true => {
+                    if let Some(version) = worker.fetch_local(plan, || inbox.responder()) {
+                        inbox.responder().respond(node, version);
+                    }
+                }
                 false => worker.send(plan, node, Fetch::Record, inbox.responder()),
             }
         }

@@ -1,4 +1,4 @@
-//! The responses to one operation, in order of arrival.
+//! The responses to one operation, on one key or several, in order of arrival.
 //!
 //! A timer for each key would cost more than reading it. So an inbox waits without one, and whoever holds a [`Responder`]
 //! promises to respond or to call [`Responder::alert`] within `latency::SLOW`, and by the deadline. A batch keeps that promise
@@ -10,7 +10,7 @@ use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, Waker};
 
 use kvasir_core::id::NodeId;
-use smallvec::SmallVec;
+use smallvec::{SmallVec, smallvec};
 use tokio::time::{Instant, timeout_at};
 
 use crate::peer::Refusal;
@@ -22,10 +22,13 @@ pub(super) enum Response<T> {
     Hedge,
 }
 
-type Queue<T> = SmallVec<[(NodeId, Response<T>); 2]>;
+/// Each response with the index of its key.
+type Queue<T> = SmallVec<[(usize, NodeId, Response<T>); 2]>;
 
 struct Shared<T> {
     queue: RefCell<Queue<T>>,
+    /// For each key, whether its responses still matter.
+    awaited: RefCell<SmallVec<[bool; 16]>>,
     waker: Cell<Option<Waker>>,
     /// The operation must keep time by itself.
     alerted: Cell<bool>,
@@ -48,44 +51,73 @@ pub(super) struct Inbox<T> {
 /// The sending side. It may outlive the operation: replication continues after the client has its response.
 pub(super) struct Responder<T> {
     shared: Weak<Shared<T>>,
+    key: usize,
     pub deadline: Instant,
 }
 
 impl<T> Inbox<T> {
+    /// For one key.
     pub fn new(deadline: Instant) -> Self {
-        let (queue, waker, alerted) = Default::default();
-        Self { shared: Rc::new(Shared { queue, waker, alerted }), deadline }
+        Self::for_keys(1, deadline)
     }
 
+    pub fn for_keys(keys: usize, deadline: Instant) -> Self {
+        let (queue, awaited) =
+            (Queue::with_capacity(keys).into(), RefCell::new(smallvec![true; keys]));
+        let (waker, alerted) = Default::default();
+        Self { shared: Rc::new(Shared { queue, awaited, waker, alerted }), deadline }
+    }
+
+    /// Of the only key.
     pub fn responder(&self) -> Responder<T> {
-        Responder { shared: Rc::downgrade(&self.shared), deadline: self.deadline }
+        self.responder_of(0)
     }
 
-    /// A response that has already arrived.
+    pub fn responder_of(&self, key: usize) -> Responder<T> {
+        Responder { shared: Rc::downgrade(&self.shared), key, deadline: self.deadline }
+    }
+
+    /// The key is done, so its outstanding messages are not worth a hedge.
+    pub fn close(&self, key: usize) {
+        self.shared.awaited.borrow_mut()[key] = false;
+    }
+
+    /// All responses that have arrived.
+    pub fn take(&self) -> Queue<T> {
+        self.shared.queue.take()
+    }
+
+    /// A response to the only key, if one has arrived.
     pub fn try_next(&self) -> Option<(NodeId, Response<T>)> {
         let mut queue = self.shared.queue.borrow_mut();
-        (!queue.is_empty()).then(|| queue.remove(0))
+        (!queue.is_empty()).then(|| queue.remove(0)).map(|(_, node, response)| (node, response))
     }
 
-    /// The next response; none at `until` or at the deadline, but not before an alert.
+    /// The next response to the only key; none if [`Self::wait`] ends without one.
     pub async fn next(&self, until: Instant) -> Option<(NodeId, Response<T>)> {
+        self.wait(until).await;
+        self.try_next()
+    }
+
+    /// Waits for a response. Returns false at `until` or at the deadline, but not before an alert.
+    pub async fn wait(&self, until: Instant) -> bool {
         let needs_timer = || self.shared.alerted.get() || Rc::weak_count(&self.shared) == 0;
         let untimed = poll_fn(|cx| match self.poll(cx) {
-            Poll::Pending if needs_timer() => Poll::Ready(None),
-            polled => polled.map(Some),
+            Poll::Pending if needs_timer() => Poll::Ready(false),
+            polled => polled.map(|()| true),
         });
-        if let Some(response) = untimed.await {
-            return Some(response);
-        }
-        Box::pin(timeout_at(until.min(self.deadline), poll_fn(|cx| self.poll(cx)))).await.ok()
+        untimed.await
+            || Box::pin(timeout_at(until.min(self.deadline), poll_fn(|cx| self.poll(cx))))
+                .await
+                .is_ok()
     }
 
-    fn poll(&self, cx: &Context<'_>) -> Poll<(NodeId, Response<T>)> {
-        let Some(response) = self.try_next() else {
+    fn poll(&self, cx: &Context<'_>) -> Poll<()> {
+        if self.shared.queue.borrow().is_empty() {
             self.shared.waker.set(Some(cx.waker().clone()));
             return Poll::Pending;
-        };
-        Poll::Ready(response)
+        }
+        Poll::Ready(())
     }
 }
 
@@ -96,14 +128,14 @@ impl<T: 'static> Responder<T> {
 
     pub fn send(&self, node: NodeId, response: Response<T>) {
         if let Some(shared) = self.shared.upgrade() {
-            shared.queue.borrow_mut().push((node, response));
+            shared.queue.borrow_mut().push((self.key, node, response));
             shared.wake();
         }
     }
 
-    /// Whether the operation is still running.
+    /// Whether the operation is still waiting for this key.
     pub fn is_awaited(&self) -> bool {
-        self.shared.strong_count() > 0
+        self.shared.upgrade().is_some_and(|shared| shared.awaited.borrow()[self.key])
     }
 
     /// Tells the operation that the response will take a while.
@@ -127,7 +159,7 @@ impl<T: 'static> Responder<T> {
 
 impl<T> Clone for Responder<T> {
     fn clone(&self) -> Self {
-        Self { shared: self.shared.clone(), deadline: self.deadline }
+        Self { shared: self.shared.clone(), key: self.key, deadline: self.deadline }
     }
 }
 

@@ -1,16 +1,21 @@
 //! Redis commands on several keys of one bucket. The keys run concurrently, so their messages share frames, and each is
 //! reported as soon as it is done.
 
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::ready;
 
 use bytes::Bytes;
-use futures_util::future::join;
+use futures_util::future::{join, maybe_done};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use kvasir_core::version::{Key, Step, Told};
+use kvasir_core::version::{Key, SiblingSet, Step, Told};
 
 use super::error::RequestError;
-use super::plan::Plan;
+use super::plan::{Options, Plan};
+use super::quorum_read::{self, Unfinished};
 use super::request::{Few, GetRequest, KeyOutcome, KeyRequest, KeysRequest, Tell, UpdateRequest};
 use super::worker::Worker;
 use super::{read, route};
@@ -18,67 +23,114 @@ use crate::peer::BATCH_KEYS_MAX;
 
 /// Runs the steps on each key.
 pub(super) async fn run(worker: &Worker, mut request: KeysRequest, tell: Tell<'_>) {
-    let mut keys = std::mem::take(&mut request.keys).into_iter().enumerate();
-    let request = &request;
-    while keys.len() > 0 {
-        let mut planned = Vec::with_capacity(keys.len().min(BATCH_KEYS_MAX));
-        for (index, (key, steps)) in keys.by_ref().take(BATCH_KEYS_MAX) {
-            match worker.plan(&request.bucket, &key) {
-                Ok(plan) => planned.push((index, Rc::new(plan), key, steps)),
+    let mut keys = std::mem::take(&mut request.keys);
+    let (request, mut first) = (&request, 0);
+    let KeysRequest { caller, deadline, .. } = *request;
+    for keys in keys.chunks_mut(BATCH_KEYS_MAX) {
+        let tell = &move |index, outcome| tell(first + index, outcome);
+        let (mut reads, mut writes) = (Reads::default(), Vec::new());
+        for (index, (key, steps)) in keys.iter().enumerate() {
+            match worker.plan(&request.bucket, key).map(Rc::new) {
+                Ok(plan) if steps.iter().all(|step| step.what.looks()) => {
+                    reads.push(index, plan, keys.len())
+                }
+                Ok(plan) => writes.push((index, plan)),
                 Err(error) => tell(index, Err(error)),
             }
         }
-        worker.replica.prefetch(
-            planned.iter().filter(|(_, plan, ..)| plan.owns()).map(|(_, plan, ..)| &plan.key),
-        );
-        let (reads, writes) = (FuturesUnordered::new(), FuturesUnordered::new());
-        for (index, plan, key, steps) in &mut planned {
-            let index = *index;
-            if steps.iter().all(|step| step.what.looks()) {
-                reads.push(
-                    async move { tell(index, look(worker, plan, request, key, steps).await) },
-                );
-                continue;
-            }
-            let (caller, bucket, deadline) =
-                (request.caller, request.bucket.clone(), request.deadline);
-            let (plan, key, steps) = (plan.clone(), std::mem::take(key), std::mem::take(steps));
+        let plans = reads.plans.iter().chain(writes.iter().map(|(_, plan)| plan));
+        worker.replica.prefetch(plans.filter(|plan| plan.owns()).map(|plan| &plan.key));
+        let writes = FuturesUnordered::from_iter(writes.into_iter().map(|(index, plan)| {
+            let ((key, steps), bucket) = (std::mem::take(&mut keys[index]), request.bucket.clone());
             let update = KeyRequest::Update(UpdateRequest { caller, bucket, key, steps, deadline });
-            writes.push(async move {
+            async move {
                 match route::run(worker, plan, &update).await {
                     Ok(KeyOutcome::Update(told)) => tell(index, Ok(told)),
                     other => tell(index, other.and(Err(RequestError::mismatch(true)))),
                 }
-            });
-        }
-        join(reads.count(), writes.count()).await;
+            }
+        }));
+        join(reads.run(worker, request, keys, tell), writes.count()).await;
+        first += keys.len();
     }
 }
 
-/// Runs read-only steps. Unlike an HTTP read they need no causal context, which is costly to sign.
-async fn look(
+/// The keys whose steps only read. Unlike an HTTP read they need no causal context, which is costly to sign.
+#[derive(Default)]
+struct Reads {
+    plans: Vec<Rc<Plan>>,
+    /// Of each plan among all keys.
+    indexes: Vec<usize>,
+}
+
+impl Reads {
+    fn push(&mut self, index: usize, plan: Rc<Plan>, keys: usize) {
+        self.plans.reserve(keys - index);
+        self.plans.push(plan);
+        self.indexes.reserve(keys - index);
+        self.indexes.push(index);
+    }
+
+    async fn run(
+        &self,
+        worker: &Worker,
+        request: &KeysRequest,
+        keys: &[(Bytes, Few<Step>)],
+        tell: Tell<'_>,
+    ) {
+        let Some(first) = self.plans.first() else { return };
+        let options = &first.read_options(None, None, request.deadline);
+        let done = |at: usize, set: Result<&SiblingSet, RequestError>| {
+            let index = self.indexes[at];
+            let key = set.map(|set| Key::of(set, worker.replica.key_now_ms()));
+            tell(
+                index,
+                key.map(|mut key| keys[index].1.iter().map(|step| key.take(step)).collect()),
+            );
+        };
+        // A key that needs a repair or another attempt goes on by itself, beside the others.
+        let unfinished = RefCell::new(FuturesUnordered::new());
+        let mut attempt = pin!(maybe_done(quorum_read::attempt(
+            worker,
+            &self.plans,
+            options,
+            &[],
+            |at, outcome| match outcome {
+                Ok(read) => done(at, Ok(&read.set)),
+                Err(rest) => unfinished.borrow().push(async move {
+                    match finish(worker, &self.plans[at], request, options, rest).await {
+                        Ok(set) => done(at, Ok(&set)),
+                        Err(error) => done(at, Err(error)),
+                    }
+                }),
+            }
+        )));
+        poll_fn(|cx| {
+            let attempted = attempt.as_mut().poll(cx);
+            while ready!(unfinished.borrow_mut().poll_next_unpin(cx)).is_some() {}
+            attempted
+        })
+        .await;
+    }
+}
+
+/// Finishes a read here, or on an owner if this node has left the cluster.
+async fn finish(
     worker: &Worker,
     plan: &Rc<Plan>,
     request: &KeysRequest,
-    key: &Bytes,
-    steps: &[Step],
-) -> Result<Few<Told>, RequestError> {
-    let KeysRequest { caller, deadline, .. } = *request;
-    let set = match read::read(worker, plan, &plan.read_options(None, None, deadline)).await {
-        Ok(read) => read.set,
+    options: &Options,
+    rest: Unfinished,
+) -> Result<SiblingSet, RequestError> {
+    match read::finish(worker, plan.clone(), options, rest).await {
         Err(RequestError::Moved { .. }) => {
-            let (bucket, key) = (request.bucket.clone(), key.clone());
-            Box::pin(route::get(
-                worker,
-                GetRequest { caller, bucket, key, r: None, sloppy: None, deadline },
-            ))
-            .await?
-            .set
+            let KeysRequest { caller, deadline, .. } = *request;
+            let (bucket, key) = (request.bucket.clone(), Bytes::copy_from_slice(plan.key.key()));
+            let get = GetRequest { caller, bucket, key, r: None, sloppy: None, deadline };
+            Ok(route::get(worker, get).await?.set)
         }
-        Err(error) => return Err(error),
-    };
-    let mut key = Key::of(&set, worker.replica.key_now_ms());
-    Ok(steps.iter().map(|step| key.take(step)).collect())
+        read => Ok(read?.set),
+    }
 }
 
 /// See [`Coordinator::read_cached`](super::request::Coordinator::read_cached).
@@ -98,7 +150,7 @@ pub(super) fn read_cached(
     worker.replica.store().prefetch(planned.iter().map(|(plan, _)| &plan.key));
     let now_ms = worker.replica.key_now_ms();
     let told = planned.iter().map_while(|(plan, step)| {
-        tell(Key::of(&read::cached(worker, plan)?, now_ms).take(step)).then_some(())
+        tell(Key::of(&quorum_read::cached(worker, plan)?, now_ms).take(step)).then_some(())
     });
     worker.metrics.read_at_once.fetch_add(told.count() as u64, Relaxed);
 }

@@ -6,7 +6,7 @@
 //! | --- | --- |
 //! | choose the coordinator | `route`, `keys` (several at once), `forward` |
 //! | turn a request into operations | `put`, `delete`, `update`, `overwrite` |
-//! | operations | `read` with `fetch` and `read_repair`; `write` with `replicate` and `relay` |
+//! | operations | `read` with `quorum_read`, `fetch` and `read_repair`; `write` with `replicate` and `relay` |
 //! | count responses, hedge, fall back | `quorum`, `fallback`, `latency` |
 //! | one frame per peer | `outbox`, `inbox` |
 //! | find the replicas | `plan`, `placement` |
@@ -37,6 +37,7 @@ mod placement;
 mod plan;
 mod put;
 mod quorum;
+mod quorum_read;
 mod read;
 mod read_repair;
 mod relay;

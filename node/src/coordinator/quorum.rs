@@ -6,6 +6,8 @@
 //! 1. As many candidates are asked as the level needs, and another for each that fails.
 //! 2. One more is asked for each that is slower than usual (a hedge), and all of them after a longer silence.
 //! 3. Fallback nodes replace owners that failed, or that are silent and suspected by gossip.
+//!
+//! A quorum does not own its inbox, so the quorums of many keys can share one (`quorum_read`).
 
 use std::time::Duration;
 
@@ -15,7 +17,7 @@ use tokio::time::Instant;
 
 use super::error::RequestError;
 use super::fallback::Failures;
-use super::inbox::{Inbox, Responder, Response};
+use super::inbox::{Inbox, Response};
 use super::placement::{Nodes, Placement};
 use super::plan::Options;
 use crate::peer::Refusal;
@@ -52,13 +54,53 @@ impl From<LevelError> for Stop {
     }
 }
 
+/// What ends a wait, besides a response.
+#[derive(Clone, Copy)]
+pub(super) struct Alarm {
+    tick: Instant,
+    /// The newest epoch under which a replica refused.
+    pub newer: Option<u64>,
+}
+
+/// What ended a wait.
+pub(super) enum Woken {
+    Responses,
+    Tick,
+    /// That of this epoch has arrived.
+    Document(u64),
+}
+
+impl Alarm {
+    /// One that rings as soon as either would.
+    pub fn earlier(self, other: Self) -> Self {
+        Self {
+            tick: self.tick.min(other.tick),
+            newer: self.newer.into_iter().chain(other.newer).min(),
+        }
+    }
+
+    pub async fn wait<T>(self, views: &Views, inbox: &Inbox<T>) -> Woken {
+        let woken = |arrived| if arrived { Woken::Responses } else { Woken::Tick };
+        let Some(epoch) = self.newer else { return woken(inbox.wait(self.tick).await) };
+        let either = async {
+            tokio::select! {
+                biased;
+                arrived = inbox.wait(self.tick) => woken(arrived),
+                true = views.reach(epoch, inbox.deadline) => Woken::Document(epoch),
+            }
+        };
+        Box::pin(either).await
+    }
+}
+
 /// See the module.
-pub(super) struct Quorum<'a, T> {
+pub(super) struct Quorum<'a> {
     views: &'a Views,
     placement: &'a Placement,
     pub tally: Tally,
     pub failures: Failures,
-    inbox: Inbox<T>,
+    pub alarm: Alarm,
+    deadline: Instant,
     /// Owners in order of preference. The first `asked` have been asked.
     candidates: Nodes,
     asked: usize,
@@ -71,12 +113,9 @@ pub(super) struct Quorum<'a, T> {
     local_fallback: bool,
     /// What errors say about the write.
     may_be_stored: bool,
-    /// The newest epoch under which a replica refused.
-    newer: Option<u64>,
-    tick: Instant,
 }
 
-impl<'a, T> Quorum<'a, T> {
+impl<'a> Quorum<'a> {
     /// For a write that is stored locally, and that the caller sends to all owners.
     pub fn broadcast(
         views: &'a Views,
@@ -102,7 +141,8 @@ impl<'a, T> Quorum<'a, T> {
             placement,
             tally,
             failures: Failures::default(),
-            inbox: Inbox::new(options.deadline),
+            alarm: Alarm { tick: ask_all, newer: None },
+            deadline: options.deadline,
             candidates,
             asked: 0,
             covered: false,
@@ -110,8 +150,6 @@ impl<'a, T> Quorum<'a, T> {
             sloppy: options.sloppy,
             local_fallback: !placement.view.left,
             may_be_stored: false,
-            newer: None,
-            tick: ask_all,
         }
     }
 
@@ -129,35 +167,61 @@ impl<'a, T> Quorum<'a, T> {
         self.tally.stand_in(owner.node, me).map(drop)
     }
 
-    pub fn responder(&self) -> Responder<T> {
-        self.inbox.responder()
-    }
-
     pub fn is_reached(&self) -> bool {
         self.tally.progress() == Progress::Done
     }
 
-    /// Waits for the next event.
-    pub async fn next(&mut self) -> Result<Event<T>, Stop> {
-        if self.tally.progress() == Progress::Failed {
-            return self.fall_back();
+    /// Waits for the next event of an operation on one key.
+    pub async fn next<T>(&mut self, inbox: &Inbox<T>) -> Result<Event<T>, Stop> {
+        if let Some(event) = self.next_target()? {
+            return Ok(event);
         }
-        if let Some(node) = self.next_candidate() {
-            return Ok(Event::Ask(node));
+        match self.alarm.wait(self.views, inbox).await {
+            Woken::Document(epoch) => Err(Stop::Replan(epoch)),
+            Woken::Responses | Woken::Tick => match inbox.try_next() {
+                Some((node, response)) => self.on_response(node, response),
+                None => self.on_tick(),
+            },
         }
-        let response = match self.newer {
-            None => self.inbox.next(self.tick).await,
-            Some(epoch) => Box::pin(self.response_or_document(epoch)).await?,
-        };
+    }
+
+    /// Whom to ask now; none if the operation has to wait.
+    pub fn next_target<T>(&mut self) -> Result<Option<Event<T>>, Stop> {
+        match self.tally.progress() {
+            Progress::Failed => self.fall_back().map(Some),
+            _ => Ok(self.next_candidate().map(Event::Ask)),
+        }
+    }
+
+    pub fn on_response<T>(
+        &mut self,
+        node: NodeId,
+        response: Response<T>,
+    ) -> Result<Event<T>, Stop> {
         match response {
-            Some((node, Response::Done(Ok(value)))) => Ok(Event::Response(node, value)),
-            Some((node, Response::Done(Err(why)))) => self.fail(node, why),
-            Some((_, Response::Hedge)) => {
+            Response::Done(Ok(value)) => Ok(Event::Response(node, value)),
+            Response::Done(Err(why)) => self.fail(node, why),
+            Response::Hedge => {
                 self.hedges = self.hedges.saturating_add(1);
                 Ok(Event::Waiting)
             }
-            None => self.on_tick(),
         }
+    }
+
+    /// The time of the [`Alarm`] has come.
+    pub fn on_tick<T>(&mut self) -> Result<Event<T>, Stop> {
+        self.check_deadline()?;
+        (self.alarm.tick, self.hedges) = (Instant::now() + TICK, u8::MAX);
+        let all_asked = !self.candidates[self.asked..].iter().any(|node| self.tally.wants(*node));
+        let view = self.views.load();
+        for node in self.tally.outstanding() {
+            let give_up = self.sloppy && all_asked && node != view.me && view.rank(node) > 0;
+            if give_up && self.failures.can_replace(node, self.placement, &self.tally) {
+                let why = Refusal::Unknown("the node is suspect and has not responded".to_string());
+                self.fail::<T>(node, why)?;
+            }
+        }
+        Ok(Event::Waiting)
     }
 
     /// Ends the operation, unless a newer document gives it another chance.
@@ -186,7 +250,7 @@ impl<'a, T> Quorum<'a, T> {
         Some(waiting[0])
     }
 
-    fn fall_back(&mut self) -> Result<Event<T>, Stop> {
+    fn fall_back<T>(&mut self) -> Result<Event<T>, Stop> {
         self.check_deadline()?;
         let replace =
             || self.failures.replace(self.placement, &mut self.tally, self.local_fallback);
@@ -194,11 +258,11 @@ impl<'a, T> Quorum<'a, T> {
         fallback.ok_or_else(|| self.stop(RequestError::too_few(&self.tally, self.may_be_stored)))
     }
 
-    fn fail(&mut self, node: NodeId, why: Refusal) -> Result<Event<T>, Stop> {
+    fn fail<T>(&mut self, node: NodeId, why: Refusal) -> Result<Event<T>, Stop> {
         let unreachable = matches!(why, Refusal::NotServing(_));
         if let Refusal::StaleEntry { epoch, .. } = why {
             // The others may suffice under the old entry. If not, the operation waits for the new one rather than fail.
-            self.newer = self.newer.max(Some(epoch));
+            self.alarm.newer = self.alarm.newer.max(Some(epoch));
             self.hedges = self.hedges.saturating_add(1);
         } else {
             self.tally.fail(node)?;
@@ -208,36 +272,8 @@ impl<'a, T> Quorum<'a, T> {
         Ok(Event::Failed { node, unreachable })
     }
 
-    async fn response_or_document(
-        &self,
-        epoch: u64,
-    ) -> Result<Option<(NodeId, Response<T>)>, Stop> {
-        tokio::select! {
-            biased;
-            response = self.inbox.next(self.tick) => Ok(response),
-            true = self.views.reach(epoch, self.inbox.deadline) => Err(Stop::Replan(epoch)),
-        }
-    }
-
-    fn on_tick(&mut self) -> Result<Event<T>, Stop> {
-        self.check_deadline()?;
-        (self.tick, self.hedges) = (Instant::now() + TICK, u8::MAX);
-        let all_asked = !self.candidates[self.asked..].iter().any(|node| self.tally.wants(*node));
-        let view = self.views.load();
-        for node in self.tally.outstanding() {
-            let give_up = self.sloppy && all_asked && node != view.me && view.rank(node) > 0;
-            if give_up && self.failures.can_replace(node, self.placement, &self.tally) {
-                self.fail(
-                    node,
-                    Refusal::Unknown("the node is suspect and has not responded".to_string()),
-                )?;
-            }
-        }
-        Ok(Event::Waiting)
-    }
-
     fn check_deadline(&self) -> Result<(), Stop> {
-        match Instant::now() < self.inbox.deadline {
+        match Instant::now() < self.deadline {
             true => Ok(()),
             false => Err(Stop::Failed(RequestError::late(&self.tally, self.may_be_stored))),
         }

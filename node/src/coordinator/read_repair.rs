@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::error::RequestError;
 use super::full_disks;
+use super::inbox::Inbox;
 use super::latency::SLOW;
 use super::metrics::Metrics;
 use super::placement::Nodes;
@@ -59,6 +60,7 @@ pub(super) async fn repair(
     let (tally, strict) =
         (plan.write_tally(options.level)?, Options { sloppy: false, deadline, ..*options });
     let mut quorum = Quorum::select(&worker.views, plan, tally, &strict, (candidates, now + SLOW));
+    let inbox = Inbox::new(deadline);
     quorum.skip(owners.iter().filter(|owner| was_read(owner.node)).count());
     let send = |node, responder| {
         Metrics::count(&worker.metrics.repairs);
@@ -67,7 +69,7 @@ pub(super) async fn repair(
     for (node, digest) in replies.resolved().filter(|(node, _)| plan.owner(*node).is_some()) {
         match digest == merged {
             true => _ = quorum.tally.ack(node)?,
-            false => send(node, quorum.responder()),
+            false => send(node, inbox.responder()),
         }
     }
     for (owner, node) in
@@ -77,8 +79,8 @@ pub(super) async fn repair(
         quorum.tally.ack(node)?;
     }
     while read.is_quorum() && !quorum.is_reached() {
-        match quorum.next().await {
-            Ok(Event::Ask(node)) => send(node, quorum.responder()),
+        match quorum.next(&inbox).await {
+            Ok(Event::Ask(node)) => send(node, inbox.responder()),
             Ok(Event::Response(node, _)) => _ = quorum.tally.ack(node)?,
             Ok(_) => {}
             Err(Stop::Failed(

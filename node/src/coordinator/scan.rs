@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::error::RequestError;
 
+use super::inbox::Inbox;
 use super::plan::Plan;
 use super::quorum::{Event, Quorum, Stop};
 use super::request::{GetRequest, ListRequest};
@@ -104,10 +105,11 @@ impl Scanner<'_> {
         let candidates = (worker.latencies.readers(plan, now), now + PATIENCE);
         let mut quorum =
             Quorum::select(&worker.views, plan, plan.read_tally(self.level)?, options, candidates);
+        let inbox = Inbox::new(options.deadline);
         // The replica that was asked for the values.
         let (mut source, mut seen) = (None, Vec::new());
         while !quorum.is_reached() {
-            match quorum.next().await? {
+            match quorum.next(&inbox).await? {
                 Event::Ask(node) | Event::AskFallback(node) => {
                     let scan = Scan {
                         bucket: self.request.bucket.clone(),
@@ -119,7 +121,7 @@ impl Scanner<'_> {
                         bytes: PIECE_BYTES,
                     };
                     let (worker, plan, deadline) = (worker.clone(), plan.clone(), options.deadline);
-                    quorum.responder().spawn(node, async move {
+                    inbox.responder().spawn(node, async move {
                         worker.scan_there(&plan, node, scan, deadline).await
                     });
                 }

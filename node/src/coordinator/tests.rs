@@ -16,7 +16,7 @@ use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep};
 
 use super::RequestError;
-use super::inbox::Response;
+use super::inbox::{Inbox, Response};
 use super::latency::SLOW;
 use super::placement::Placement;
 use super::plan::{Options, Plan};
@@ -78,17 +78,18 @@ async fn write(second: Refusal, third: Result<(), Refusal>, delay_ms: u64) -> Re
         later.store(View::clone(&newer.view));
     });
     let tally = plan.write_tally(Level::Quorum)?;
-    let mut quorum =
-        Quorum::broadcast(&views, &plan, tally, &strict(&plan, Level::Quorum), Instant::now());
+    let options = strict(&plan, Level::Quorum);
+    let mut quorum = Quorum::broadcast(&views, &plan, tally, &options, Instant::now());
+    let inbox = Inbox::new(options.deadline);
     let count = async {
-        quorum.responder().respond(owners[0], Ok(()));
-        quorum.responder().respond(owners[1], Err(second));
-        quorum.responder().spawn(owners[2], async move {
+        inbox.responder().respond(owners[0], Ok(()));
+        inbox.responder().respond(owners[1], Err(second));
+        inbox.responder().spawn(owners[2], async move {
             sleep(Duration::from_millis(delay_ms)).await;
             third
         });
         while !quorum.is_reached() {
-            if let Event::Response(node, ()) = quorum.next().await? {
+            if let Event::Response(node, ()) = quorum.next(&inbox).await? {
                 quorum.tally.ack(node)?;
             }
         }
@@ -134,12 +135,13 @@ async fn a_read_asks_a_third_replica_only_after_a_failure_a_hedge_or_silence() {
     for news in [Some(Response::Done(Err(Refusal::Deadline))), Some(Response::Hedge), None] {
         let (started, tally) = (Instant::now(), plan.read_tally(Level::Quorum).unwrap());
         let candidates = (owners.iter().copied().collect(), started + SLOW);
-        let mut quorum =
-            Quorum::<()>::select(&views, &plan, tally, &strict(&plan, Level::Quorum), candidates);
+        let options = strict(&plan, Level::Quorum);
+        let mut quorum = Quorum::select(&views, &plan, tally, &options, candidates);
+        let inbox = Inbox::<()>::new(options.deadline);
         let third = if news.is_some() { Duration::ZERO } else { SLOW };
-        news.into_iter().for_each(|news| quorum.responder().send(owners[1], news));
+        news.into_iter().for_each(|news| inbox.responder().send(owners[1], news));
         let mut asked = Vec::new();
-        while let Ok(event) = quorum.next().await {
+        while let Ok(event) = quorum.next(&inbox).await {
             if let Event::Ask(node) = event {
                 asked.push((node, started.elapsed()));
             }

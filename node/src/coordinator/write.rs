@@ -13,6 +13,7 @@ use kvasir_storage::Applied;
 use tokio::time::{Instant, timeout_at};
 
 use super::error::RequestError;
+use super::inbox::Inbox;
 use super::metrics::Metrics;
 use super::placement::Owner;
 use super::plan::{Options, Plan};
@@ -196,11 +197,12 @@ impl Replication<'_> {
         &mut self,
         plan: &Rc<Plan>,
         set: &SiblingSet,
-        quorum: &mut Quorum<'_, Stored>,
+        quorum: &mut Quorum<'_>,
     ) -> Result<(), Stop> {
         let (worker, durability) = (self.worker, self.options.durability);
         let delta = LazyCell::new(|| Delta { set: set.encode().into(), durability });
-        self.send(plan, || &*delta, quorum)?;
+        let inbox = Inbox::new(self.options.deadline);
+        self.send(plan, || &*delta, quorum, &inbox)?;
         let mut witnesses = if self.blind {
             Witnesses::new(plan, self.options, &quorum.tally)
         } else {
@@ -208,7 +210,11 @@ impl Replication<'_> {
         };
         let mut retries = Vec::new();
         while !(quorum.is_reached() && witnesses.suffice().map_err(|error| quorum.stop(error))?) {
-            match quorum.next().await.map_err(|stop| witnesses.explain(stop, &quorum.tally))? {
+            match quorum
+                .next(&inbox)
+                .await
+                .map_err(|stop| witnesses.explain(stop, &quorum.tally))?
+            {
                 Event::Response(node, outranked) => {
                     if worker.planted.is(Bug::CountTwice)
                         && let Some(other) =
@@ -226,10 +232,10 @@ impl Replication<'_> {
                     retries.extend(plan.owner(node).filter(|_| unreachable));
                 }
                 Event::Ask(node) => {
-                    worker.replicate(plan, node, &delta, Purpose::Write, quorum.responder())
+                    worker.replicate(plan, node, &delta, Purpose::Write, inbox.responder())
                 }
                 Event::AskFallback(node) => {
-                    worker.replicate(plan, node, &delta, Purpose::Fallback, quorum.responder())
+                    worker.replicate(plan, node, &delta, Purpose::Fallback, inbox.responder())
                 }
                 Event::Waiting => {
                     witnesses.give_up_suspects(&worker.views.load());
@@ -240,7 +246,7 @@ impl Replication<'_> {
                             owner.node,
                             &delta,
                             Purpose::Write,
-                            quorum.responder(),
+                            inbox.responder(),
                         );
                     }
                 }
@@ -254,25 +260,26 @@ impl Replication<'_> {
         &mut self,
         plan: &Rc<Plan>,
         delta: impl Fn() -> &'d Delta,
-        quorum: &mut Quorum<'_, Stored>,
+        quorum: &mut Quorum<'_>,
+        inbox: &Inbox<Stored>,
     ) -> Result<(), LevelError> {
         let (worker, me, logged) = (self.worker, plan.view.me, self.durable.is_some());
         if let Some(durable) = self.durable.take() {
             if plan.as_fallback {
                 quorum.count_local_fallback()?;
             }
-            worker.commit(me, self.options.durability, durable, quorum.responder());
+            worker.commit(me, self.options.durability, durable, inbox.responder());
         }
         let relayed = |owner: &&Owner| owner.remote && owner.health == 0;
         for owner in
             plan.owners.iter().filter(|owner| !(relayed(owner) || (logged && owner.node == me)))
         {
-            worker.replicate(plan, owner.node, delta(), Purpose::Write, quorum.responder());
+            worker.replicate(plan, owner.node, delta(), Purpose::Write, inbox.responder());
         }
         let remote = &plan.owners[plan.owners.partition_point(|owner| !owner.remote)..];
         for datacenter in remote.chunk_by(|a, b| a.datacenter == b.datacenter) {
             let owners = worker.latencies.relays(datacenter.iter().filter(relayed));
-            worker.cross(plan, &owners, delta(), !self.options.level.adds_up(), quorum.responder());
+            worker.cross(plan, &owners, delta(), !self.options.level.adds_up(), inbox.responder());
         }
         Ok(())
     }
