@@ -16,10 +16,30 @@ use super::{delete, put, update};
 
 /// Plans and runs a read.
 pub(super) async fn get(worker: &Worker, get: GetRequest) -> Result<GetOutcome, RequestError> {
-    match request(worker, &KeyRequest::Get(get)).await? {
-        KeyOutcome::Get(outcome) => Ok(outcome),
-        _ => Err(RequestError::mismatch(false)),
+    let plan = Rc::new(worker.plan(&get.bucket, &get.key)?);
+    match coordinate_get(worker, &plan, &get).await {
+        // This node has left the cluster.
+        Err(RequestError::Moved { .. }) => {
+            match Box::pin(request(worker, &KeyRequest::Get(get))).await? {
+                KeyOutcome::Get(outcome) => Ok(outcome),
+                _ => Err(RequestError::mismatch(false)),
+            }
+        }
+        done => done,
     }
+}
+
+async fn coordinate_get(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    get: &GetRequest,
+) -> Result<GetOutcome, RequestError> {
+    let options = plan.read_options(get.r, get.sloppy, get.deadline);
+    let Read { set, agreed } = read(worker, plan, &options).await?;
+    let token = (!set.is_empty()).then(|| plan.token(set.context())).transpose()?;
+    let (showing, replicas, now_ms) =
+        (plan.showing(), plan.replicas(), plan.now_ms(&worker.replica));
+    Ok(GetOutcome { set, showing, token, agreed, replicas, now_ms })
 }
 
 /// Plans and runs a request.
@@ -68,14 +88,7 @@ async fn coordinate(
     request: &KeyRequest,
 ) -> Result<KeyOutcome, RequestError> {
     Ok(match request {
-        KeyRequest::Get(get) => {
-            let options = plan.read_options(get.r, get.sloppy, get.deadline);
-            let Read { set, agreed } = Box::pin(read(worker, plan, &options)).await?;
-            let token = (!set.is_empty()).then(|| plan.token(set.context())).transpose()?;
-            let (showing, replicas, now_ms) =
-                (plan.showing(), plan.replicas(), plan.now_ms(&worker.replica));
-            KeyOutcome::Get(GetOutcome { set, showing, token, agreed, replicas, now_ms })
-        }
+        KeyRequest::Get(get) => KeyOutcome::Get(Box::pin(coordinate_get(worker, plan, get)).await?),
         KeyRequest::Put(put) => KeyOutcome::Put(Box::pin(put::put(worker, plan, put)).await?),
         KeyRequest::Delete(delete) => {
             KeyOutcome::Delete(Box::pin(delete::delete(worker, plan, delete)).await?)

@@ -79,6 +79,37 @@ fn keys_share_frames_between_data_centers() {
 }
 
 #[test]
+fn keys_that_need_a_repair_or_the_disk_are_read_in_one_batch_with_the_others() {
+    run(async {
+        let off = [
+            "repair.enabled=false",
+            "handoff.hints_max_bytes=0",
+            "storage.memtable_bytes=64KiB",
+            "storage.cache_bytes=0",
+        ];
+        let (mut sim, client) = formed(Sim::new(536, 3, &off)).await;
+        let mset = |step, value| {
+            keys(KEYS)
+                .step_by(step)
+                .fold("MSET".to_string(), |all, key| format!("{all} {key} {value}"))
+        };
+        said(&client, 0, &mset(1, "old")).await;
+        sleep(Duration::from_secs(3)).await;
+        sim.crash(2, Crash::DropAll).await;
+        assert_eq!(said(&client, 0, &mset(3, "new")).await, Reply::Word("OK".into()));
+        sim.start(2);
+        sim.until_ready(2).await;
+        let values =
+            said(&client, 2, &format!("MGET {}", Vec::from_iter(keys(KEYS)).join(" "))).await;
+        let expected =
+            (0..KEYS).map(|key| Reply::Bytes(if key % 3 == 0 { "new" } else { "old" }.into()));
+        assert_eq!(values, Reply::List(expected.collect()));
+        assert!(sim.metric(2, "kvasir_storage_pool_reads_total").await > 0.0);
+        assert_eq!(sim.metric(2, "kvasir_coordinator_read_repairs_total").await, (KEYS / 3) as f64);
+    });
+}
+
+#[test]
 fn hints_are_delivered_in_batches() {
     run(async {
         let (mut sim, client) = formed(Sim::new(533, 3, &[])).await;

@@ -24,8 +24,8 @@ use crate::batcher::{self, Batcher};
 use crate::coordinator::{Caller, Coordinator, Few, KeysRequest, RequestError};
 use crate::edge::admission::Gate;
 
-/// Keys after which a batch begins without waiting for more: all that it works on still fits into the cache of a core.
-const KEYS_MAX: usize = 128;
+/// A batch of this many keys starts without waiting for more. Larger ones share more frames, but delay their first client.
+const KEYS_MAX: usize = 256;
 
 /// The batches of one worker that have not begun, by bucket.
 pub struct Gather<C> {
