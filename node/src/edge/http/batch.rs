@@ -26,7 +26,7 @@ use super::get::{self, Listed};
 use super::list::NDJSON;
 use super::problem::{Code, Problem};
 use super::query::{self, Query};
-use super::write;
+use super::{json, write};
 use crate::coordinator::batch::side_by_side;
 use crate::coordinator::{
     Acks, Caller, Coordinator, DeleteRequest, GetOutcome, GetRequest, KeyOutcome, KeyRequest,
@@ -361,7 +361,7 @@ pub async fn answer(
                 Ok(KeyRequest::Get(_)) if used.get() > RESULTS_MAX_BYTES => full(),
                 Ok(item) => one(coordinator, item).await,
             };
-            let text = serde_json::to_vec(&told).unwrap_or_default();
+            let text = json::to_vec(&told);
             used.set(used.get() + text.len());
             text
         }

@@ -5,8 +5,6 @@
 //! client that takes neither form, so that code which only tests for a status below 400 never
 //! stores a list as if it were the value.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::{BufMut, Bytes, BytesMut};
 use hyper::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, HeaderValue, LAST_MODIFIED, VARY,
@@ -18,6 +16,7 @@ use serde::Serialize;
 
 use super::content::{Answer, Content};
 use super::headers::{CONTEXT, Conditions, REPLICAS, SiblingForm, TTL, Verdict};
+use super::json;
 use super::problem::{Code, Problem};
 use crate::coordinator::{GetOutcome, Showing};
 use kvasir_core::date::{http_date, rfc3339};
@@ -179,12 +178,12 @@ fn several(content_type: HeaderValue, body: Bytes) -> Answer {
     answer
 }
 
-/// One sibling of the JSON list.
+/// One sibling of the JSON list; for `json::to_vec`.
 #[derive(Serialize)]
 pub struct Listed {
     vtag: String,
     content_type: Option<String>,
-    value_b64: String,
+    value_b64: Bytes,
     modified: String,
     expires: Option<String>,
     tombstone: bool,
@@ -199,7 +198,7 @@ pub fn listed(groups: &[Group<'_>]) -> Vec<Listed> {
             Listed {
                 vtag: group.vtag().to_string(),
                 content_type: content_type.map(str::to_owned),
-                value_b64: STANDARD.encode(bytes),
+                value_b64: bytes,
                 modified: rfc3339(group.stamp.millis()),
                 expires: group.expires_ms.map(rfc3339),
                 // Tombstones are never shown; the field keeps the list's shape for readers.
@@ -210,7 +209,7 @@ pub fn listed(groups: &[Group<'_>]) -> Vec<Listed> {
 }
 
 fn list(groups: &[Group<'_>]) -> Answer {
-    let mut body = serde_json::to_vec(&listed(groups)).unwrap_or_default();
+    let mut body = json::to_vec(&listed(groups));
     body.push(b'\n');
     several(HeaderValue::from_static("application/json"), body.into())
 }

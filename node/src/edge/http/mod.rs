@@ -24,6 +24,7 @@ pub mod cors;
 pub mod framing;
 pub mod get;
 pub mod headers;
+mod json;
 pub mod limits;
 pub mod list;
 pub mod open_connections;
