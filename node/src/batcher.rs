@@ -97,7 +97,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn items_of_one_window_and_kind_form_one_batch() {
         let work = async {
             let (batcher, out) = (Rc::new(Batcher::default()), Rc::new(RefCell::new(Vec::new())));
@@ -147,18 +147,18 @@ mod tests {
         out.take().iter().map(Vec::len).collect()
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_lone_request_waits_for_nobody() {
         assert_eq!(sizes(&[1, 1, 1]).await, [1, 1, 1]);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn several_take_along_what_came_meanwhile() {
         assert_eq!(sizes(&[2, 1, 1]).await, [4]);
         assert_eq!(sizes(&[2, 0, 1]).await, [2, 1]);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn requests_that_never_pause_keep_no_batch_from_beginning() {
         assert_eq!(sizes(&[2; 2 * (1 + POLLS_MAX)]).await, [2 * (1 + POLLS_MAX); 2]);
     }
