@@ -27,6 +27,8 @@ pub use crate::options::LEVELS;
 const DEEPEST: usize = LEVELS - 1;
 /// How many times the smallest size the base may have.
 const BASE_GROWS: u64 = 2;
+/// Level 0 is merged once it erases one value in so many. That also bounds what the merge rewrites for each erase mark.
+const ERASED_ONE_IN: u64 = 4;
 /// A choice is enlarged for free up to this many times the size of a table.
 const ENLARGE_TABLES: u64 = 10;
 
@@ -64,7 +66,8 @@ pub enum Reason {
     Level0Count,
     /// A level is larger than its target.
     LevelSize,
-    /// At least half of a table are erase marks: what they erase should not wait for more writes.
+    /// At least half of a table are erase marks, or level 0 erases much of the store: the space should not wait for more
+    /// writes.
     Erasures,
     /// A range drop hides part of a table.
     Dropped,
@@ -125,6 +128,14 @@ fn level0_is_due(levels: &[Vec<TableMeta>], base: usize, limits: &Limits) -> boo
         && (upper.len() >= limits.level0_most || size(upper) >= met())
 }
 
+/// Whether level 0 has erase marks for so much of the store that their merge should not wait for more writes.
+fn level0_erases_much(levels: &[Vec<TableMeta>]) -> bool {
+    let erasures: u64 = tables(levels, 0).iter().map(|table| table.erasures).sum();
+    let values: u64 =
+        levels.iter().flatten().map(|table| table.entries.saturating_sub(table.erasures)).sum();
+    erasures > 0 && erasures.saturating_mul(ERASED_ONE_IN) >= values
+}
+
 /// Bytes that would have to leave their levels for all to be within their targets: how far compaction
 /// is behind. Level 0 counts once its merge is due.
 pub fn debt(levels: &[Vec<TableMeta>], limits: &Limits) -> u64 {
@@ -170,11 +181,15 @@ pub fn choose(
     wanted
         .iter()
         .find_map(|(_, level)| match level {
-            0 => level0(levels, targets.base, busy),
+            0 => level0(levels, targets.base, busy, Reason::Level0Count),
             _ => deeper(levels, *level, limits, busy, Reason::LevelSize),
         })
         .or_else(|| {
             (1..DEEPEST).find_map(|level| deeper(levels, level, limits, busy, Reason::Erasures))
+        })
+        .or_else(|| {
+            level0_erases_much(levels)
+                .then(|| level0(levels, targets.base, busy, Reason::Erasures))?
         })
 }
 
@@ -207,11 +222,16 @@ fn build(
     Choice { level, output_level, inputs, moves, bytes, reason }
 }
 
-fn level0(levels: &[Vec<TableMeta>], base: usize, busy: &BTreeSet<TableId>) -> Option<Choice> {
+fn level0(
+    levels: &[Vec<TableMeta>],
+    base: usize,
+    busy: &BTreeSet<TableId>,
+    reason: Reason,
+) -> Option<Choice> {
     let upper: Vec<&TableMeta> = tables(levels, 0).iter().collect();
     let lower = overlapped(tables(levels, base), &upper);
     let free = upper.iter().copied().chain(lower).all(|table| !busy.contains(&table.id));
-    (free && !upper.is_empty()).then(|| build((0, base), &upper, lower, Reason::Level0Count))
+    (free && !upper.is_empty()).then(|| build((0, base), &upper, lower, reason))
 }
 
 /// The table of a level whose merge rewrites least for what it removes.

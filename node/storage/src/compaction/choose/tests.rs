@@ -131,6 +131,16 @@ fn a_table_of_erase_marks_does_not_wait_for_more_writes() {
 }
 
 #[test]
+fn level_0_does_not_wait_for_more_writes_once_it_erases_a_quarter_of_the_store() {
+    let chosen = |erasures| {
+        let marks = TableMeta { entries: erasures, erasures, ..table(1, 0, 9, 10) };
+        let values = TableMeta { entries: 100, ..table(2, 0, 9, 150) };
+        idle(&deep([vec![marks], vec![], vec![values]])).map(|choice| (choice.reason, ids(&choice)))
+    };
+    assert_eq!([chosen(24), chosen(25)], [None, Some((Reason::Erasures, vec![1, 2]))]);
+}
+
+#[test]
 fn erase_marks_are_needed_where_something_lies_below() {
     let mut levels = deep([(1..5).map(|id| table(id, 0, 9, 10)).collect(), vec![], vec![]]);
     levels[3] = vec![table(7, 0, 9, 10)];
