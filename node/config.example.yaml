@@ -221,7 +221,8 @@ reclaim:
   min_age: 1h
   # Pause between tombstone scans of the partitions that this node leads.
   pause: 10m
-  # Bytes per second that the tombstone scan reads. With 0, tombstones are never reclaimed.
+  # Bytes per second that the tombstone scan reads, not counting what it reclaims. With 0,
+  # tombstones are never reclaimed.
   rate: 8MiB
 
 # Worker threads that serve requests.

@@ -467,7 +467,8 @@ pub struct ReclaimConfig {
     pub min_age: Duration,
     /// Pause between tombstone scans of the partitions that this node leads.
     pub pause: Duration,
-    /// Bytes per second that the tombstone scan reads. With 0, tombstones are never reclaimed.
+    /// Bytes per second that the tombstone scan reads, not counting what it reclaims. With 0,
+    /// tombstones are never reclaimed.
     pub rate: Size,
 }
 

@@ -14,7 +14,7 @@ use futures_util::stream::{self, StreamExt};
 use kvasir_core::reclaim::{Ask, Goes, Item, Margins, Say, Term, Why};
 use kvasir_core::ring::Partition;
 use kvasir_core::version::prune::rows_in;
-use kvasir_core::version::{Dot, Minter, Record};
+use kvasir_core::version::{Digest, Dot, Minter, Record};
 use kvasir_storage::{Change, Durability, TableKey};
 
 use super::error::LocalError;
@@ -24,6 +24,8 @@ use crate::planted::Bug;
 
 /// Sets looked at or erased at once.
 const AT_ONCE: usize = 32;
+/// Keys after which the worker serves clients again.
+const SLICE: usize = 256;
 
 /// One owner's side of reclaim. One per process.
 pub struct Holder {
@@ -134,7 +136,15 @@ impl Holder {
                 None => false,
             }
         };
-        stream::iter(items).map(one).buffered(AT_ONCE).collect().await
+        let mut done = Vec::with_capacity(items.len());
+        let mut results = stream::iter(items).map(one).buffered(AT_ONCE);
+        while let Some(result) = results.next().await {
+            done.push(result);
+            if done.len().is_multiple_of(SLICE) {
+                tokio::task::yield_now().await;
+            }
+        }
+        done
     }
 
     /// Whether exactly this set, or these rows as spent ones, are stored, durably. What cannot be read is not.
@@ -153,17 +163,18 @@ impl Holder {
         }
     }
 
-    /// Erases a set that all owners agreed on, if it is still exactly that.
+    /// Erases a set that all owners agreed on, if it is still exactly that. The log is not waited for: a crash that undoes
+    /// the erasure leaves this owner like one that was never asked.
     async fn erase_one(&self, key: &TableKey, digest: [u8; 16]) -> Result<bool, LocalError> {
         let agreed = self.replica.leaving().has(key, || digest);
-        let Some(stored) = self.replica.store().get(key).await? else { return Ok(false) };
         let any = self.replica.planted().is(Bug::EraseUnequal);
-        if !(agreed && is(&stored, digest) || any) {
-            return Ok(false);
-        }
-        let erased = self.replica.store().erase_if_equal(key, stored, Durability::Group).await?;
-        erased.durable.await?;
-        Ok(erased.out)
+        let erased = self.replica.store().update(key, Durability::Periodic, move |old| {
+            match old.is_some_and(|old| agreed && is(old, digest) || any) {
+                true => (Change::Erase, true),
+                false => (Change::Keep, false),
+            }
+        });
+        Ok(erased.await?.out)
     }
 
     /// Drops rows that all owners agreed on, if they are still spent.
@@ -206,7 +217,7 @@ fn key_of(view: &View, partition: Partition, bucket: &[u8], key: &[u8]) -> Optio
 }
 
 fn is(stored: &[u8], digest: [u8; 16]) -> bool {
-    Record::decode(stored).is_ok_and(|record| record.set.digest().0 == digest)
+    Record::set_bytes(stored).is_some_and(|set| Digest::of(set).0 == digest)
 }
 
 #[cfg(test)]

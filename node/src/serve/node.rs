@@ -583,7 +583,7 @@ fn start_background_tasks(
         holder: shared.holder.clone(),
         views: coordinator.views.clone(),
         peers: coordinator.peers.clone(),
-        figures: shared.reclaim.clone(),
+        metrics: shared.reclaim.clone(),
         min_age: config.min_age.0,
         pause: config.pause.0,
         rate: config.rate.0,

@@ -40,6 +40,21 @@ tests:
       - {series: 'kvasir_disk_size_bytes{namespace="ns",kvasir_dev_cluster="demo",pod="a"}', values: '100000000000x120'}
     promql_expr_test:
       - {expr: 'count by (alertname, alertstate) (ALERTS)', eval_time: 2h, exp_samples: [{labels: '{alertname="KvasirStorageFailed", alertstate="firing"}', value: 1}]}
+  - name: a reclaim backlog that grows
+    interval: 1m
+    input_series:
+      - {series: 'kvasir_node_info{namespace="ns",kvasir_dev_cluster="demo",pod="a"}', values: '1x300'}
+      - {series: 'kvasir_reclaim_backlog_bytes{namespace="ns",kvasir_dev_cluster="demo",pod="a"}', values: '0+2000000x300'}
+    promql_expr_test:
+      - {expr: 'count by (alertname, alertstate) (ALERTS)', eval_time: 5h, exp_samples: [{labels: '{alertname="KvasirReclaimBacklogGrowing", alertstate="firing"}', value: 1}]}
+  - name: a large reclaim backlog that is erased after each scan, and one that stays the same
+    interval: 4m
+    input_series:
+      - {series: 'kvasir_node_info{namespace="ns",kvasir_dev_cluster="demo",pod="a"}', values: '1x80'}
+      - {series: 'kvasir_reclaim_backlog_bytes{namespace="ns",kvasir_dev_cluster="demo",pod="a"}', values: '0+1e9x9 0+2e9x9 0+3e9x9 0+4e9x9 0+5e9x9 0+6e9x9 0+7e9x9 0+8e9x9'}
+      - {series: 'kvasir_reclaim_backlog_bytes{namespace="ns",kvasir_dev_cluster="demo",pod="b"}', values: '5e9x80'}
+    promql_expr_test:
+      - {expr: 'count(ALERTS) or vector(0)', eval_time: 5h, exp_samples: [{labels: '{}', value: 0}]}
   - name: Redis requests fail and are slow, beside far more healthy HTTP requests
     interval: 1m
     input_series:

@@ -156,6 +156,109 @@ fn values_that_ended_are_erased_like_deleted_ones() {
     });
 }
 
+/// The sum of a reclaim metric over the first hosts.
+async fn total(sim: &Sim, hosts: usize, name: &str) -> usize {
+    let mut sum = 0.0;
+    for host in 0..hosts {
+        sum += sim.metric(host, &format!("kvasir_reclaim_{name}")).await;
+    }
+    sum as usize
+}
+
+#[test]
+fn the_backlog_grows_while_a_member_is_down_and_its_space_returns_without_more_writes() {
+    run(async {
+        // The memtable has its default size, so only its age flushes it.
+        let mut sim =
+            Sim::formed(68, 3, 3, &[FAST[0], FAST[1], FAST[2], "storage.flush_age=5s"]).await;
+        sleep(Duration::from_secs(5)).await;
+        sim.crash(2, Crash::DropAll).await;
+        sleep(Duration::from_secs(30)).await;
+        let (http, servers) = (sim.client(Duration::from_secs(10)), sim.servers());
+        for key in 0..KEYS {
+            let path = format!("/v1/kv/b/k{key}?ttl={}s", if key < KEYS / 2 { 10 } else { 60 });
+            let put = ask(&http, &servers[0], Method::PUT, &path, &"v".repeat(2_000)).await;
+            assert_eq!(put.status, 204, "{}", put.text());
+        }
+        let mut backlogs = Vec::new();
+        for _ in 0..2 {
+            sleep(Duration::from_secs(40)).await;
+            backlogs.push(total(&sim, 2, "backlog_keys").await);
+        }
+        // The partitions that the dead member leads are not counted.
+        assert!(
+            0 < backlogs[0] && backlogs[0] < backlogs[1] && backlogs[1] <= KEYS,
+            "{backlogs:?}"
+        );
+        assert!(total(&sim, 2, "backlog_bytes").await > backlogs[1] * 2_000);
+        assert!(sim.metric(0, "kvasir_storage_table_bytes").await > 0.0);
+        sim.start(2);
+        sim.until_ready(2).await;
+        until_empty(&sim, 3).await;
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(
+            [total(&sim, 3, "backlog_keys").await, total(&sim, 3, "backlog_bytes").await],
+            [0, 0]
+        );
+        assert_eq!(sim.metric(0, "kvasir_storage_table_bytes").await, 0.0);
+    });
+}
+
+#[test]
+fn a_key_that_is_deleted_again_while_its_batch_waits_keeps_the_new_tombstone() {
+    run(async {
+        let sim = Sim::formed(
+            69,
+            3,
+            3,
+            &["reclaim.generation=10s", "reclaim.min_age=100s", "reclaim.pause=2s"],
+        )
+        .await;
+        sleep(Duration::from_secs(5)).await;
+        write_and_delete(&sim, &[0, 1, 2]).await;
+        sleep(Duration::from_secs(110)).await;
+        assert!(total(&sim, 3, "waiting").await >= KEYS);
+        let (http, server) = (sim.client(Duration::from_secs(10)), &sim.servers()[0]);
+        for key in 0..KEYS / 2 {
+            for method in [Method::PUT, Method::DELETE] {
+                assert_eq!(
+                    ask(&http, server, method, &format!("/v1/kv/b/k{key}"), "").await.status,
+                    204
+                );
+            }
+        }
+        sleep(Duration::from_secs(80)).await;
+        assert_eq!([stored(&sim, 0).await, total(&sim, 3, "waiting").await], [KEYS / 2, 0]);
+    });
+}
+
+#[test]
+#[ignore = "long simulation: tests/run slow"]
+fn all_batches_of_a_partition_wait_at_the_same_time() {
+    // Long keys fill a batch soon, so these are several batches in each partition.
+    const LONG_KEYS: usize = 12_000;
+    run(async {
+        let mut sim =
+            Sim::new(70, 3, &["reclaim.generation=30s", "reclaim.min_age=0s", "reclaim.pause=5s"]);
+        sim.redis = true;
+        sim.form(3).await;
+        let client = sim.redis_client(Duration::from_secs(30));
+        let set = |key| {
+            ["SET", &format!("{key:04000}"), "v", "EX", "60"]
+                .map(|word| word.to_string().into())
+                .to_vec()
+        };
+        for first in (0..LONG_KEYS).step_by(100) {
+            client
+                .ask("n0:6379", &Vec::from_iter((first..first + 100).map(set)))
+                .await
+                .expect("replies");
+        }
+        sleep(Duration::from_secs(60 + 5 * 30)).await;
+        assert_eq!(total(&sim, 3, "erased_total").await, 3 * LONG_KEYS);
+    });
+}
+
 async fn disk_bytes(sim: &Sim, host: usize) -> u64 {
     let answer = sim.admin(host, Method::GET, "/v1/status", None).await.expect("an answer");
     let status: Value = serde_json::from_slice(&answer.body).expect("JSON");

@@ -307,6 +307,12 @@ pub struct ReclaimLoad {
     /// Keys of which all owners confirmed what may go, tombstones or rows, and that wait for the generations to
     /// pass.
     pub waiting: u64,
+    /// Deleted and expired keys of those partitions that are older than `reclaim.min_age` and not erased yet.
+    #[serde(default)]
+    pub backlog: u64,
+    /// Their size.
+    #[serde(default)]
+    pub backlog_bytes: u64,
     /// Tombstones that it erased since it started.
     pub erased: u64,
     /// Rows that it dropped from causal contexts since it started: of writers that ended long ago.

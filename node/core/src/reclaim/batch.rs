@@ -103,6 +103,11 @@ impl Batch {
         left
     }
 
+    /// Puts back items that were taken out after all had confirmed them.
+    pub(super) fn add_confirmed(&mut self, items: impl Iterator<Item = Item>) {
+        self.items.extend(items);
+    }
+
     /// Whether the batch may be erased, given this node's generation and document, the holders of the
     /// partition, and what every member of the document told of itself.
     pub fn due(

@@ -24,7 +24,7 @@
 //!   again and sends anew.
 //! - **Copies for others** are stored with the lowest stamp of what is in them. Each node tells until which
 //!   generation it held copies of which stamps (`held.rs`), since a handoff goes out under a fresh stamp.
-//! - **Erasing** (`background/reclaim.rs`, `replica/reclaim.rs`): owners lead a partition in turns of eight generations.
+//! - **Erasing** (`background/reclaim/`, `replica/reclaim.rs`): owners lead a partition in turns of eight generations.
 //!   The leader looks for sets that show nothing for `reclaim.min_age`, in order, a batch at a time. All owners
 //!   confirm those that they hold exactly and durably; where they differ the copies are first made
 //!   equal. Three generations
@@ -36,7 +36,7 @@
 //!   they have exactly that row as a spent one, not that they hold the same set: this stays true while clients
 //!   write, so contexts of busy keys stay short too. Rows under the tag of a running owner stay: its next write
 //!   counts on from them, and every owner refuses to lose its own.
-//! - While a member is down nothing is erased, and nothing more is looked for. `kvasir status`,
+//! - While a member is down nothing is erased, and the backlog is only counted. `kvasir status`,
 //!   `load.reclaim.heldUpBy` and `kvasir_reclaim_held_up` say which member it is and why. Replacing it ends that.
 //!
 //! Every member must have told until when it held copies, not only those that stand in, so that nobody erases before
@@ -50,10 +50,12 @@ pub mod batch;
 pub mod begin;
 pub mod held;
 pub mod message;
+pub mod parked;
 pub mod rule;
 
 pub use batch::{Batch, Due, Hold};
 pub use begin::{Next, Seen, next, rejoin};
 pub use held::Held;
 pub use message::{Ask, Goes, Item, Say, Term, Why};
+pub use parked::Parked;
 pub use rule::{Margins, Report, Wait};

@@ -420,6 +420,12 @@ impl Page {
                 reclaim.tombstones,
             ),
             ("waiting", "Keys confirmed by all owners and awaiting reclaim.", reclaim.waiting),
+            (
+                "backlog_keys",
+                "Deleted and expired keys past reclaim.min_age in the partitions that this node leads.",
+                reclaim.backlog,
+            ),
+            ("backlog_bytes", "Size of the keys in the reclaim backlog.", reclaim.backlog_bytes),
         ] {
             self.gauge(&format!("reclaim_{name}"), help, value as f64);
         }

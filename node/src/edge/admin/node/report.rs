@@ -136,6 +136,8 @@ fn reclaim(shared: &Shared, control: &Control) -> ReclaimLoad {
         generation: shared.replica.generation().now(),
         tombstones: shared.reclaim.seen.load(Relaxed),
         waiting: shared.reclaim.waiting.load(Relaxed),
+        backlog: shared.reclaim.backlog.load(Relaxed),
+        backlog_bytes: shared.reclaim.backlog_bytes.load(Relaxed),
         erased: shared.holder.erased.load(Relaxed),
         folded_rows: shared.holder.folded.load(Relaxed),
         held_up_by: held.into_iter().map(held_up).collect(),
