@@ -2,7 +2,7 @@
 //!
 //! The wait lasts minutes, so the number of waiting keys limits the rate of reclaim. A parked batch therefore forgets the
 //! keys of its records, and keeps 16 bytes for each. When it is due, the leader reads them again, and takes only those that
-//! are still exactly what was confirmed: a key that was written and deleted again must wait anew.
+//! are still exactly what was confirmed: a key that was written and deleted again starts a new wait.
 
 use super::batch::Batch;
 use super::message::{Goes, Item};
