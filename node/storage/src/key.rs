@@ -1,8 +1,8 @@
 //! The key under which a value is stored: `hash u64 BE | bucket length u8 | bucket | key`.
 //!
 //! Byte order is (hash, bucket, key), so that a partition of the ring (an arc of hashes) is one
-//! contiguous range of every table and of the memtable. The engine never interprets the parts; it
-//! only compares bytes. Accessors exist for the caller, who does.
+//! contiguous range of every table and of the memtable. A bucket's keys lie scattered among
+//! all others; filters find them (`table/bucket_filter.rs`).
 
 use bytes::Bytes;
 use std::fmt;
@@ -84,6 +84,22 @@ impl TableKey {
     pub fn key(&self) -> &[u8] {
         &self.0[HEAD_BYTES + usize::from(self.0[HEAD_BYTES - 1])..]
     }
+}
+
+/// A bucket's name, as filters know it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct BucketHash(pub(crate) u64);
+
+impl BucketHash {
+    pub(crate) fn of(bucket: &[u8]) -> Self {
+        Self(xxhash_rust::xxh3::xxh3_64(bucket))
+    }
+}
+
+/// The bucket in an encoded key; empty if the bytes are no key.
+pub(crate) fn bucket_of(key: &[u8]) -> &[u8] {
+    let length = key.get(HEAD_BYTES - 1).map_or(0, |length| usize::from(*length));
+    key.get(HEAD_BYTES..HEAD_BYTES + length).unwrap_or_default()
 }
 
 impl fmt::Debug for TableKey {

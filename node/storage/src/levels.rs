@@ -4,6 +4,7 @@
 //! and disjoint, and holds older versions than the levels above it. A table that left the set keeps
 //! its file until the last reader lets go of it; then the file is removed on the compaction lane.
 
+mod bucket_run;
 mod lookup;
 
 use crate::disk::Disk;
@@ -445,13 +446,28 @@ impl Levels {
         drops: &Spans,
         except: &BTreeSet<TableId>,
     ) -> Option<(usize, TableId)> {
-        let cut = |file: &&Arc<TableFile>| {
-            !except.contains(&file.table.id()) && drops.iter().any(|drop| file.holds_some_of(drop))
-        };
-        self.levels
-            .iter()
-            .enumerate()
-            .find_map(|(level, files)| files.iter().find(cut).map(|file| (level, file.table.id())))
+        self.first_where(except, |file| drops.iter().any(|drop| file.holds_some_of(drop)))
+    }
+
+    /// The same for a table that has no bucket filter.
+    pub(crate) fn outdated(&self, except: &BTreeSet<TableId>) -> Option<(usize, TableId)> {
+        self.first_where(except, |file| !file.table.has_bucket_filter())
+    }
+
+    fn first_where(
+        &self,
+        except: &BTreeSet<TableId>,
+        wanted: impl Fn(&TableFile) -> bool,
+    ) -> Option<(usize, TableId)> {
+        let wanted = |file: &&Arc<TableFile>| !except.contains(&file.table.id()) && wanted(file);
+        self.levels.iter().enumerate().find_map(|(level, files)| {
+            files.iter().find(wanted).map(|file| (level, file.table.id()))
+        })
+    }
+
+    /// Bytes of all keys and values, superseded ones included.
+    pub(crate) fn raw_bytes(&self) -> u64 {
+        self.all().map(|file| file.table.raw_bytes()).sum()
     }
 
     /// For the manifest.

@@ -13,7 +13,7 @@
 mod arena;
 mod bucket;
 
-use crate::key::TableKey;
+use crate::key::{BucketHash, TableKey};
 use arena::Arena;
 use bucket::Bucket;
 use bytes::Bytes;
@@ -58,6 +58,11 @@ pub(crate) fn entry_bytes(key: &TableKey, value: Option<&Bytes>) -> usize {
     key.as_bytes().len() + value.map_or(0, Bytes::len) + ENTRY_BYTES
 }
 
+/// The bits that stand for a name in a Bloom filter of one word.
+fn name_bits(BucketHash(hash): BucketHash) -> u64 {
+    (0..4).fold(0, |bits, part| bits | 1 << (hash >> (6 * part) & 63))
+}
+
 impl Memtable {
     /// An empty one, laid out for about `bytes_max` bytes.
     pub(crate) fn new(bytes_max: usize) -> Arc<Self> {
@@ -79,6 +84,7 @@ impl Memtable {
         let added = entry_bytes(key, value);
         let (hash, bucket) = (key.hash(), self.bucket_of(key.hash()));
         let kept = self.arena.keep(bucket, key.as_bytes(), value);
+        self.buckets[bucket].add_name(name_bits(BucketHash::of(key.bucket())));
         self.buckets[bucket].insert(hash, kept, sequence);
         self.bytes.fetch_add(added, Ordering::Relaxed);
         if now_ms < self.first_ms.load(Ordering::Relaxed) {
@@ -104,7 +110,14 @@ impl Memtable {
         let known = from.len().min(8);
         head[..known].copy_from_slice(&from[..known]);
         let next = self.bucket_of(u64::from_be_bytes(head));
-        Walk { memtable: self.clone(), next, sequence, from, held: Vec::new().into_iter() }
+        Walk {
+            memtable: self.clone(),
+            ahead: next..self.buckets.len(),
+            name: 0,
+            sequence,
+            from,
+            held: Vec::new().into_iter(),
+        }
     }
 
     /// About how much memory it takes.
@@ -129,11 +142,22 @@ impl Memtable {
 /// The keys of a memtable in order, taken over bucket by bucket.
 pub(crate) struct Walk {
     memtable: Arc<Memtable>,
-    /// The bucket to be taken over next.
-    next: usize,
+    /// The buckets still to be taken over.
+    ahead: std::ops::Range<usize>,
+    /// Those without these bits in their filter are skipped.
+    name: u64,
     sequence: u64,
     from: Bytes,
     held: std::vec::IntoIter<(Bytes, Version)>,
+}
+
+impl Walk {
+    /// May leave out the keys above a hash, and those with another bucket name.
+    pub(crate) fn narrowed(mut self, last: u64, name: Option<BucketHash>) -> Self {
+        (self.ahead.end, self.name) =
+            (self.memtable.bucket_of(last) + 1, name.map_or(0, name_bits));
+        self
+    }
 }
 
 impl Iterator for Walk {
@@ -144,8 +168,8 @@ impl Iterator for Walk {
             if let Some(item) = self.held.next() {
                 return Some(item);
             }
-            let bucket = self.memtable.buckets.get(self.next)?;
-            self.next += 1;
+            let mut ahead = self.ahead.by_ref().map(|at| &self.memtable.buckets[at]);
+            let bucket = ahead.find(|bucket| bucket.may_have_name(self.name))?;
             self.held = bucket.as_of(self.sequence, &self.from).into_iter();
         }
     }

@@ -27,6 +27,12 @@ pub trait Observer: Send + Sync + 'static {
         true
     }
 
+    /// Bytes of all keys with their current values, if it counts them. By this the engine learns that its tables are mostly
+    /// garbage: a small new value says nothing about the size of the one it replaces.
+    fn live_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Writes the state after every change told so far to `out`, which is empty and has the room that the last one
     /// took: asking a machine for memory takes longer than filling it. No change is told while this runs, and writes
     /// wait for it: keep it short.

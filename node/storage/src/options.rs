@@ -103,8 +103,8 @@ impl StoreOptions {
     /// indexes and filters, the active and the frozen memtables (the last may pass its size by the
     /// updates under way), the log buffer twice (one is filled while the other is written), what reads
     /// in the pool and a running merge hold. Not in it: answers that callers keep (a value shares the
-    /// block it lies in), the top index of each table (about 20 bytes for 2 MiB of data), eight bytes
-    /// for each key of a table being written (sixteen in a flush), and what the allocator adds.
+    /// block it lies in), the top index of each table (about 20 bytes for 2 MiB of data), 24 bytes
+    /// for each key of a table being written (32 in a flush), and what the allocator adds.
     pub fn memory_bytes(&self, readers: usize) -> u64 {
         let memtables = self.memtable_bytes as u64 * (self.immutable_memtables_max as u64 + 1);
         // A window for each table of level 0 and each further level, for every reader and one merge.

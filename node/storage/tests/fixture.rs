@@ -102,6 +102,19 @@ impl Rig {
         self.store.drop_range(&from, Some(&to), Durability::Group).wait().unwrap();
     }
 
+    /// The keys of a bucket in a part of the ring that lost none, and the chunks that it took to find them.
+    fn scan(&self, bucket: &'static str) -> (Vec<TableKey>, usize) {
+        let snapshot = self.store.snapshot().of_bucket(bucket.into());
+        let mut from = self.store.lost_ranges().pop().unwrap().to;
+        let (mut keys, mut chunks) = (Vec::new(), 0);
+        while let Some(at) = from {
+            let chunk = self.read(self.store.scan(&snapshot, &at, None, 100, 100)).unwrap();
+            keys.extend(chunk.entries.into_iter().map(|(key, _)| key));
+            (from, chunks) = (chunk.next, chunks + 1);
+        }
+        (keys, chunks)
+    }
+
     /// One line for each key.
     fn answers(&self) -> String {
         let mut text = String::new();
@@ -197,8 +210,12 @@ fn a_store_of_version_1_opens_and_answers_as_it_did() {
     assert_eq!(rig.answers(), expected);
     let reports = rig.store.quarantine_reports();
     assert!(reports.len() == 1 && reports[0].1.is_ok(), "{reports:?}");
-    // And it goes on: written by this version, read by it again.
+    // Its tables have no bucket filter until compaction has rewritten them.
+    let keys = rig.scan("bucket").0;
+    assert!(keys.len() > 10 && rig.scan("other").1 > 1);
     rig.flush();
+    assert_eq!((rig.scan("bucket").0, rig.scan("other").1), (keys, 1));
+    // And it goes on: written by this version, read by it again.
     rig.change(401, Change::Put(value(401, 3)));
     rig.settle(rig.store.close()).unwrap();
     let rig = Rig::open(&dir, Compression::None);

@@ -66,10 +66,10 @@ pub enum Reason {
     Level0Count,
     /// A level is larger than its target.
     LevelSize,
-    /// At least half of a table are erase marks, or level 0 erases much of the store: the space should not wait for more
-    /// writes.
+    /// At least half of a table are erase marks, or much of the store is erased or superseded: the space should not wait for
+    /// more writes.
     Erasures,
-    /// A range drop hides part of a table.
+    /// A table is rewritten in its level: a range drop hides part of it, or it lacks the bucket filter.
     Dropped,
 }
 
@@ -191,6 +191,19 @@ pub fn choose(
             level0_erases_much(levels)
                 .then(|| level0(levels, targets.base, busy, Reason::Erasures))?
         })
+}
+
+/// The next merge on the way to a store that has one level, and so no superseded versions.
+pub(crate) fn push_down(
+    levels: &[Vec<TableMeta>],
+    limits: &Limits,
+    busy: &BTreeSet<TableId>,
+) -> Option<Choice> {
+    let deeper =
+        || (1..DEEPEST).find_map(|level| deeper(levels, level, limits, busy, Reason::LevelSize));
+    let choice =
+        level0(levels, targets(levels, limits).base, busy, Reason::Erasures).or_else(deeper)?;
+    Some(Choice { reason: Reason::Erasures, ..choice })
 }
 
 fn tables(levels: &[Vec<TableMeta>], level: usize) -> &[TableMeta] {

@@ -25,6 +25,8 @@ const CHUNKS_MAX: usize = 6;
 #[derive(Default)]
 pub(super) struct Bucket {
     first: OnceLock<Box<Chunk>>,
+    /// A Bloom filter of the bucket names in its keys.
+    names: AtomicU64,
 }
 
 /// All that a lookup of a key needs which is not here stands at the beginning.
@@ -133,6 +135,16 @@ impl Key {
 }
 
 impl Bucket {
+    pub(super) fn add_name(&self, bits: u64) {
+        if !self.may_have_name(bits) {
+            self.names.fetch_or(bits, Ordering::Release);
+        }
+    }
+
+    pub(super) fn may_have_name(&self, bits: u64) -> bool {
+        self.names.load(Ordering::Acquire) & bits == bits
+    }
+
     /// Adds a version of a key. No two threads insert the same key at the same time.
     pub(super) fn insert(&self, hash: u64, kept: Kept, sequence: u64) {
         let mut chunk = self.first.get_or_init(Box::default);

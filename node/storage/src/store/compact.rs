@@ -3,7 +3,7 @@
 //! mark only change their level.
 
 use super::engine::Engine;
-use crate::compaction::choose::{Choice, Limits, Reason, choose};
+use crate::compaction::choose::{Choice, Limits, Reason, choose, push_down};
 use crate::compaction::pace::{Scene, pause_ms};
 use crate::compaction::run::{MergeError, Output, merge};
 use crate::error::{IoFailure, ReadError};
@@ -11,9 +11,20 @@ use crate::levels::{Levels, TableFile};
 use crate::locks::lock;
 use crate::maintenance::Lane;
 use crate::spans::Spans;
-use crate::table::{TableError, TableMeta};
+use crate::table::{TableError, TableId, TableMeta};
 use std::sync::Arc;
 use std::time::Duration;
+
+fn rewrite((level, id): (usize, TableId)) -> Choice {
+    Choice {
+        level,
+        output_level: level,
+        inputs: vec![id],
+        moves: false,
+        bytes: 0,
+        reason: Reason::Dropped,
+    }
+}
 
 impl Engine {
     /// Whether there is anything to merge.
@@ -27,20 +38,29 @@ impl Engine {
 
     /// The next rewrite of a table that a range drop cuts.
     fn sweep(&self, levels: &Levels, drops: &Spans) -> Option<Choice> {
-        let (level, id) = levels.cut_by(drops, &lock(&self.damaged))?;
-        Some(Choice {
-            level,
-            output_level: level,
-            inputs: vec![id],
-            moves: false,
-            bytes: 0,
-            reason: Reason::Dropped,
-        })
+        levels.cut_by(drops, &lock(&self.damaged)).map(rewrite)
     }
 
     fn choice(&self, levels: &Levels) -> Option<Choice> {
         // One compaction at a time: only what is damaged is not to be touched.
-        choose(&levels.metas(), &Limits::from(&self.options), &lock(&self.damaged))
+        let (metas, limits, damaged) =
+            (levels.metas(), Limits::from(&self.options), lock(&self.damaged).clone());
+        choose(&metas, &limits, &damaged)
+            .or_else(|| {
+                push_down(&metas, &limits, &damaged).filter(|_| self.is_mostly_garbage(levels))
+            })
+            .or_else(|| levels.outdated(&damaged).map(rewrite))
+    }
+
+    /// While writes come, the usual merges soon remove as much garbage as level 0 can hold.
+    fn is_mostly_garbage(&self, levels: &Levels) -> bool {
+        let tolerated = match self.state.load().active.is_empty() {
+            true => 0,
+            false => self.options.memtable_bytes as u64 * self.options.level0_tables as u64,
+        };
+        self.observer
+            .live_bytes()
+            .is_some_and(|live| levels.raw_bytes().saturating_sub(live) > live.max(tolerated))
     }
 
     /// Where tables of a level are written: level 0 gets one for each memtable.

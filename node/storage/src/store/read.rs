@@ -2,10 +2,10 @@
 
 use super::engine::{Engine, State};
 use crate::error::ReadError;
-use crate::key::TableKey;
+use crate::key::{BucketHash, TableKey};
 use crate::locks::exclusive;
 use crate::maintenance::{Lane, Maintenance};
-use crate::memtable::{Memtable, Version};
+use crate::memtable::Version;
 use crate::merge::{Merge, Run};
 use crate::table::ReadMode;
 use crate::ticket::Ticket;
@@ -33,6 +33,8 @@ pub struct Snapshot {
     /// There until it is dropped.
     state: Option<Arc<State>>,
     sequence: u64,
+    /// The only bucket that it shows.
+    bucket: Option<Bytes>,
     maintenance: Arc<dyn Maintenance>,
 }
 
@@ -139,7 +141,7 @@ impl Engine {
     pub(crate) fn snapshot_with<T>(&self, at_cut: impl FnOnce() -> T) -> (Snapshot, T) {
         let _gate = exclusive(&self.gate);
         let (state, maintenance) = (Some(self.state.load_full()), self.maintenance.clone());
-        (Snapshot { state, sequence: self.log.last(), maintenance }, at_cut())
+        (Snapshot { state, sequence: self.log.last(), bucket: None, maintenance }, at_cut())
     }
 
     pub(crate) fn scan(
@@ -199,11 +201,14 @@ fn in_memory(state: &State, key: &TableKey) -> Option<Version> {
     state.frozen.iter().rev().find_map(|frozen| frozen.memtable.get(key))
 }
 
-fn memory_run(memtable: &Arc<Memtable>, sequence: u64, from: &TableKey) -> Run {
-    Box::new(memtable.as_of(sequence, from.encoded().clone()).map(Ok))
-}
-
 impl Snapshot {
+    /// The same view of one bucket alone. Its scans skip nearly all data of the others.
+    #[must_use]
+    pub fn of_bucket(mut self, bucket: Bytes) -> Self {
+        self.bucket = Some(bucket);
+        self
+    }
+
     fn chunk(
         &self,
         (from, to): (&TableKey, Option<&TableKey>),
@@ -214,11 +219,17 @@ impl Snapshot {
         let state = self.state.as_ref().ok_or(ReadError::Abandoned)?;
         let frozen = state.frozen.iter().map(|frozen| &frozen.memtable);
         let memtables = std::iter::once(&state.active).chain(frozen);
+        let (bucket, last) =
+            (self.bucket.as_deref().map(BucketHash::of), to.map_or(u64::MAX, TableKey::hash));
         let mut runs: Vec<Run> = memtables
             .filter(|memtable| !memtable.is_empty())
-            .map(|memtable| memory_run(memtable, self.sequence, from))
+            .map(|memtable| memtable.as_of(self.sequence, from.encoded().clone()))
+            .map(|walk| Box::new(walk.narrowed(last, bucket).map(Ok)) as Run)
             .collect();
-        runs.extend(state.levels.runs(from.as_bytes(), to.map(TableKey::as_bytes), mode)?);
+        runs.extend(match bucket {
+            Some(bucket) => state.levels.bucket_runs(bucket, (from, to), mode),
+            None => state.levels.runs(from.as_bytes(), to.map(TableKey::as_bytes), mode)?,
+        });
         let ranges = &state.ranges;
         let lost = ranges.lost().iter().find(|span| {
             let before = to.is_none_or(|to| span.from < to.encoded());
@@ -244,7 +255,9 @@ impl Snapshot {
             bytes += key.as_bytes().len();
             if let Some(value) = ranges.after_drops(key.as_bytes(), version).value {
                 bytes += value.len();
-                chunk.entries.push((key, value));
+                if self.bucket.as_ref().is_none_or(|bucket| bucket == key.bucket()) {
+                    chunk.entries.push((key, value));
+                }
             }
         }
         // The next piece begins in the lost range and says so.
@@ -257,6 +270,7 @@ impl Snapshot {
 mod tests {
     use super::*;
     use crate::maintenance::{Job, Manual};
+    use crate::memtable::Memtable;
     use crate::{MemoryDisk, NoObserver, Store, StoreOptions};
     use std::sync::Weak;
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

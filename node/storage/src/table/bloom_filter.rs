@@ -128,6 +128,11 @@ impl FilterBuilder {
         self.hashes.push(filter_hash(key));
     }
 
+    /// Adds an entry that is no key.
+    pub(crate) fn add_hash(&mut self, hash: u64) {
+        self.hashes.push(hash);
+    }
+
     /// The whole row of filter blocks, at least one block long.
     pub(crate) fn finish(&self) -> Vec<u8> {
         let bits = self.hashes.len() as u64 * u64::from(self.bits_per_key);

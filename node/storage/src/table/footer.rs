@@ -120,6 +120,8 @@ pub(crate) struct Properties {
     pub top: Handle,
     /// CRC-32C of the file from its first byte to the properties block.
     pub file_crc: u32,
+    /// The finest cells of the bucket filter have 2^this hashes.
+    pub cell_shift: Option<u32>,
 }
 
 mod tag {
@@ -138,6 +140,7 @@ mod tag {
     pub const FILE_CRC: u8 = 13;
     /// First tag that a reader may skip.
     pub const OPTIONAL: u8 = 128;
+    pub const CELL_SHIFT: u8 = 128;
 }
 
 fn numbers(values: &[u64]) -> Vec<u8> {
@@ -171,7 +174,8 @@ impl Properties {
             (tag::FILE_CRC, self.file_crc.to_le_bytes().to_vec()),
         ];
         let mut out = Vec::new();
-        for (tag, body) in fields {
+        let optional = self.cell_shift.map(|shift| (tag::CELL_SHIFT, vec![shift as u8]));
+        for (tag, body) in fields.into_iter().chain(optional) {
             out.push(tag);
             varint::put(&mut out, body.len() as u64);
             out.extend_from_slice(&body);
@@ -182,7 +186,7 @@ impl Properties {
     /// Reads the content of a properties block. Error: the reason, in words.
     pub(crate) fn decode(content: &[u8], id: TableId, bytes: u64) -> Result<Properties, String> {
         let mut fields = [None; tag::OPTIONAL as usize];
-        let mut at = 0;
+        let (mut at, mut cell_shift) = (0, None);
         while at < content.len() {
             let tag = content[at];
             at += 1;
@@ -193,6 +197,10 @@ impl Properties {
             match fields.get_mut(usize::from(tag)) {
                 Some(field) if (tag::ENTRIES..=tag::FILE_CRC).contains(&tag) => *field = Some(body),
                 Some(_) => return Err(format!("required property {tag} is unknown")),
+                None if tag == tag::CELL_SHIFT => match body {
+                    [shift @ 0..64] => cell_shift = Some(u32::from(*shift)),
+                    _ => return Err("the cell size of the bucket filter is invalid".into()),
+                },
                 None => {}
             }
         }
@@ -236,6 +244,7 @@ impl Properties {
                 len: u32::try_from(top[1]).map_err(|_| "top index too long")?,
             },
             file_crc: u32::from_le_bytes(crc),
+            cell_shift,
         })
     }
 }

@@ -11,6 +11,7 @@
 
 mod block;
 mod bloom_filter;
+mod bucket_filter;
 mod codec;
 mod cursor;
 mod error;

@@ -2,7 +2,7 @@
 //!
 //! Order in the file: header, data blocks, filter pages, index partitions, top index, properties,
 //! trailer. The index is written behind the data, so memory holds only one block, the separators of the
-//! blocks written so far and eight bytes for each key (for the filter, whose size is known at the end).
+//! blocks written so far and 24 bytes for each key (for the filter, whose size is known at the end).
 //! A value that does not fit beside others gets a block of its own. The versions of one key may span
 //! blocks but their order is kept, so a search that starts at the first block that may hold a key meets
 //! the newest version first.
@@ -12,6 +12,7 @@
 
 use super::block::BlockBuilder;
 use super::bloom_filter::{DEFAULT_BITS_PER_KEY, FilterBuilder, PAGE_BYTES};
+use super::bucket_filter::CellsBuilder;
 use super::codec::{Compression, Compressor};
 use super::footer::{self, Properties};
 use super::frame::{Codec, Handle, Kind, SEAL_BYTES, seal};
@@ -71,6 +72,7 @@ pub struct TableWriter {
     /// The last data block, waiting for the key behind it to choose a separator.
     pending: Option<(Handle, Vec<u8>)>,
     filter: FilterBuilder,
+    cells: CellsBuilder,
     compressor: Compressor,
     first: Vec<u8>,
     last: Vec<u8>,
@@ -106,6 +108,7 @@ impl TableWriter {
             partition_ends: Vec::new(),
             pending: None,
             filter: FilterBuilder::new(options.filter_bits_per_key),
+            cells: CellsBuilder::default(),
             compressor: Compressor::new(options.compression),
             first: Vec::new(),
             last: Vec::new(),
@@ -140,6 +143,7 @@ impl TableWriter {
         }
         if fresh {
             self.filter.add(key);
+            self.cells.add(key);
             if self.entries == 0 {
                 self.first = key.to_vec();
             }
@@ -188,6 +192,7 @@ impl TableWriter {
         }
         self.finish_partition();
         let data_end = self.offset;
+        let cell_shift = Some(self.cells.finish(self.blocks, |hash| self.filter.add_hash(hash)));
         let (filter_offset, filter_blocks) = self.write_filter()?;
         let index_offset = self.offset;
         for (mut content, end) in std::mem::take(&mut self.partitions)
@@ -221,6 +226,7 @@ impl TableWriter {
             index_bytes,
             top,
             file_crc,
+            cell_shift,
         };
         let handle = self.append_block(&mut properties.encode(), Kind::Properties)?;
         self.append(&footer::trailer(self.id, handle, self.offset))?;

@@ -263,6 +263,7 @@ fn blocks_read_by_a_replay(order: impl Fn(u64) -> u64) -> u64 {
         memtable_bytes: 1 << 20,
         log_segment_bytes: 1 << 20,
         table_bytes: 1 << 20,
+        resident_bytes: 4 << 10,
         ..tiny()
     };
     let rig = Rig::new(options());

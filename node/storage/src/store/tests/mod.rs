@@ -2,10 +2,12 @@
 
 mod aftermath;
 mod basics;
+mod buckets;
 mod checkpoint;
 mod crash;
 mod fault_sweep;
 mod faults;
+mod garbage;
 mod giving_way;
 mod model;
 mod observed;
@@ -38,6 +40,8 @@ type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 struct Mirror {
     map: Mutex<Map>,
     blind: bool,
+    /// It tells the engine how much is live.
+    counts: bool,
     /// What it had kept was damaged.
     astray: AtomicBool,
 }
@@ -58,6 +62,12 @@ impl Observer for Mirror {
 
     fn looks(&self) -> bool {
         !self.blind
+    }
+
+    fn live_bytes(&self) -> Option<u64> {
+        self.counts.then(|| {
+            lock(&self.map).iter().map(|(key, value)| (key.len() + value.len()) as u64).sum()
+        })
     }
 
     fn dropped(&self, from: &TableKey, to: Option<&TableKey>) {
