@@ -36,6 +36,16 @@ pub enum Bug {
     TakeRepeats,
     /// What stands in the place of an agreed tombstone by now is erased with it.
     EraseUnequal,
+    /// A new TTL is replicated without the value.
+    TtlAlone,
+    /// Records from before a clear are shown until they are erased.
+    ShowCleared,
+    /// A clear is acknowledged however many members do not know of it.
+    ClearUnconfirmed,
+    /// An operation that a clear overtook goes on with what it read or wrote before.
+    OutliveClear,
+    /// The announcement of a clear stays open when its proposer is gone.
+    LeaveAnnounced,
 }
 
 /// What a test changed in this node, if anything.

@@ -1,33 +1,42 @@
-//! `kvasir bucket`: the settings of buckets, listed, shown and changed.
+//! `kvasir bucket`: lists buckets, shows and changes their settings, and clears them.
 //!
 //! Settings are read from any node; a change is accepted by a majority of them. The node judges what can
 //! be changed; these commands ask and draw.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use hyper::Method;
 use kvasir_core::admin_api::routes::fill;
-use kvasir_core::admin_api::{BucketAnswer, BucketList};
+use kvasir_core::admin_api::{BucketAnswer, BucketList, Cleared};
 use kvasir_core::quorum::Level;
 use kvasir_core::ring::{BucketSettings, Durability, Mode, SettingsChange};
+use kvasir_core::usage::ClusterUsage;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 
 use super::Target;
 use super::client::{Ask, Client, Repeat, Reply};
 use super::failure::{Exit, Failure};
 use super::output::{self, Format};
+use super::progress::Progress;
+
+const TITLES: [&str; 8] = ["BUCKET", "R", "W", "DURABILITY", "SLOPPY", "TTL", "MODE", "SETTINGS"];
 
 /// Settings of buckets.
 #[derive(Debug, Clone, Subcommand)]
 pub enum BucketWord {
-    /// List declared buckets and the default settings
+    /// List buckets with their settings, keys and size
     List(List),
     /// Show a bucket's effective settings
     Show(Show),
     /// Change a bucket's settings, declaring it if necessary
     Set(Set),
+    /// Remove all keys of a bucket
+    Clear(Clear),
 }
 
 /// Where bucket commands send their requests.
@@ -47,7 +56,8 @@ pub struct Asked {
   kvasir bucket list
   kvasir bucket list -o json
 
-Buckets do not need to be declared. An unlisted bucket uses the defaults in the first row.")]
+Buckets do not need to be declared. An unlisted bucket is empty and uses the defaults in the first
+row. SIZE is that of one replica before compression, with deleted keys that are not yet reclaimed.")]
 pub struct List {
     /// Connection and output options
     #[command(flatten)]
@@ -105,6 +115,25 @@ pub struct Set {
     pub asked: Asked,
 }
 
+/// Arguments of `kvasir bucket clear`.
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "Examples:
+  kvasir bucket clear sessions
+  kvasir bucket clear sessions --yes
+This cannot be undone. The bucket keeps its settings, and its disk space returns in the
+background. Servers on non-loopback addresses require a token (--token-file): the admin token,
+or that of a user with the admin and write permissions on the bucket.")]
+pub struct Clear {
+    /// Name of the bucket, 1 to 255 bytes
+    pub bucket: String,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
+    /// Connection and output options
+    #[command(flatten)]
+    pub asked: Asked,
+}
+
 /// A life in seconds, or none for ever.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ttl(pub Option<u64>);
@@ -139,19 +168,105 @@ pub async fn run(word: &BucketWord) -> Result<Exit, Failure> {
         BucketWord::List(arguments) => list(arguments).await,
         BucketWord::Show(arguments) => show(arguments).await,
         BucketWord::Set(arguments) => set(arguments).await,
+        BucketWord::Clear(arguments) => clear(arguments).await,
     }
+}
+
+/// The output of `kvasir bucket list -o json`.
+#[derive(Serialize)]
+struct Listed {
+    #[serde(flatten)]
+    list: BucketList,
+    usage: Option<ClusterUsage>,
+}
+
+/// None if the node cannot count, as one of 0.6.
+async fn usage(client: &Client) -> Option<ClusterUsage> {
+    let target =
+        format!("/v1/usage?timeout={}ms", client.attempt().as_millis().clamp(2, 4_000) / 2);
+    read(&client.ask(&Ask::get(target)).await.ok()?).ok()
 }
 
 async fn list(arguments: &List) -> Result<Exit, Failure> {
     let client = arguments.asked.client()?;
     let list: BucketList = read(&client.ask(&Ask::get("/v1/buckets")).await?)?;
+    let usage = usage(&client).await;
     if arguments.asked.target.output == Format::Json {
-        output::say_json(&list)?;
+        output::say_json(&Listed { list, usage })?;
         return Ok(Exit::Ok);
     }
     let mut rows = vec![row("(all others)".to_owned(), &list.defaults, "defaults")];
-    rows.extend(list.buckets.iter().map(|(name, own)| row(name.to_string(), own, "declared")));
-    draw(rows)
+    for name in BTreeSet::from_iter(
+        list.buckets.keys().chain(usage.iter().flat_map(|usage| usage.buckets.keys())),
+    ) {
+        let (settings, from) =
+            list.buckets.get(name).map_or((&list.defaults, "defaults"), |own| (own, "declared"));
+        let counts =
+            usage.as_ref().map(|usage| usage.buckets.get(name).copied().unwrap_or_default());
+        let counts = counts.map_or(vec!["-".to_owned(); 2], |counts| {
+            vec![output::grouped(counts.keys), output::bytes(counts.bytes)]
+        });
+        rows.push([row(name.to_string(), settings, from), counts].concat());
+    }
+    output::say(&output::table(&[&TITLES[..], &["KEYS", "SIZE"]].concat(), &[8, 9], rows))?;
+    if !usage.is_some_and(|usage| usage.complete) {
+        eprintln!(
+            "warning: counts are incomplete: nodes are down, still counting or older than 0.7, or there are thousands of buckets"
+        );
+    }
+    Ok(Exit::Ok)
+}
+
+async fn clear(Clear { bucket, yes, asked }: &Clear) -> Result<Exit, Failure> {
+    let (client, name) = (asked.client()?, bucket.escape_debug());
+    if !yes {
+        let list: BucketList = read(&client.ask(&Ask::get("/v1/buckets")).await?)?;
+        let keys = usage(&client)
+            .await
+            .filter(|usage| usage.complete)
+            .and_then(|mut usage| usage.buckets.remove(bucket.as_bytes()));
+        let keys = keys.map_or(String::new(), |usage| format!(" {}", output::grouped(usage.keys)));
+        let cluster =
+            list.cluster.map_or(String::new(), |cluster| format!(" in cluster {cluster}"));
+        if !output::confirm(&format!(
+            "remove all{keys} keys of bucket `{name}`{cluster}? This cannot be undone."
+        ))? {
+            eprintln!("nothing was changed");
+            return Ok(Exit::Error);
+        }
+    }
+    let (mut total, mut progress, started) = (Cleared::default(), Progress::new(), Instant::now());
+    loop {
+        let cursor = total.next.map_or(String::new(), |next| format!("&cursor={next}"));
+        let target = format!(
+            "{}/clear?timeout={}ms{cursor}",
+            path(bucket.as_bytes()),
+            client.attempt().as_millis().max(1)
+        );
+        let step: Cleared =
+            read(&client.ask(&Ask { method: Method::POST, ..Ask::get(target) }).await?)?;
+        total = Cleared { keys: total.keys + step.keys, ..step };
+        let Some(next) = &total.next else { break };
+        let share = u64::from_str_radix(next, 16).unwrap_or(0) as f64 / u64::MAX as f64;
+        progress.show(share, started.elapsed(), || {
+            format!("{} keys deleted one by one", output::grouped(total.keys))
+        });
+    }
+    progress.end();
+    for node in &total.unconfirmed {
+        eprintln!(
+            "warning: node {:.8} is unreachable; until it is back, writes that it acknowledges below the bucket's write level are cleared too",
+            node.to_string()
+        );
+    }
+    match asked.target.output {
+        Format::Json => output::say_json(&total)?,
+        Format::Table => output::say(&format!(
+            "bucket `{name}` is cleared; keys removed: {}",
+            output::grouped(total.keys)
+        ))?,
+    }
+    Ok(Exit::Ok)
 }
 
 async fn show(arguments: &Show) -> Result<Exit, Failure> {
@@ -216,7 +331,12 @@ fn shown(asked: &Asked, reply: &Reply) -> Result<Exit, Failure> {
         return Ok(Exit::Ok);
     }
     let from = if answer.declared { "declared" } else { "defaults" };
-    draw(vec![row(answer.bucket.to_string(), &answer.settings, from)])
+    output::say(&output::table(
+        &TITLES,
+        &[],
+        vec![row(answer.bucket.to_string(), &answer.settings, from)],
+    ))?;
+    Ok(Exit::Ok)
 }
 
 fn read<T: DeserializeOwned>(reply: &Reply) -> Result<T, Failure> {
@@ -246,12 +366,6 @@ fn row(name: String, settings: &BucketSettings, from: &str) -> Vec<String> {
     let mode = spelt(serde_json::to_value(mode).unwrap_or_default());
     let (r, w, sloppy) = (r.to_string(), w.to_string(), sloppy.to_string());
     vec![name, r, w, durability, sloppy, ttl, mode, from.to_owned()]
-}
-
-fn draw(rows: Vec<Vec<String>>) -> Result<Exit, Failure> {
-    let titles = ["BUCKET", "R", "W", "DURABILITY", "SLOPPY", "TTL", "MODE", "SETTINGS"];
-    output::say(&output::table(&titles, &[], rows))?;
-    Ok(Exit::Ok)
 }
 
 #[cfg(test)]

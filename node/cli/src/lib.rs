@@ -73,7 +73,7 @@ pub enum Word {
     Ring(Box<cluster::RingArguments>),
     /// Show a key's owners and the contents of each replica
     Where(cluster::WhereArguments),
-    /// Show or change bucket settings
+    /// List, configure or clear buckets
     #[command(subcommand)]
     Bucket(buckets::BucketWord),
     /// Run and monitor anti-entropy repair

@@ -79,6 +79,20 @@ pub fn say_json<T: Serialize>(value: &T) -> Result<(), Failure> {
     say(&text)
 }
 
+/// Asks whoever sits at the terminal.
+pub fn confirm(question: &str) -> Result<bool, Failure> {
+    if !std::io::stdin().is_terminal() {
+        return Err(Failure::usage(
+            "confirmation requires a terminal; nothing was changed",
+            "add --yes to skip the confirmation",
+        ));
+    }
+    eprint!("{question} [y/N] ");
+    let mut line = String::new();
+    let read = std::io::stdin().read_line(&mut line);
+    Ok(read.is_ok() && matches!(line.trim().to_ascii_lowercase().as_str(), "y" | "yes"))
+}
+
 /// `12345` as `12,345`.
 pub fn grouped(number: u64) -> String {
     let digits = number.to_string();

@@ -7,7 +7,7 @@
 //! Reading order: names ([`id`]) and bounds ([`limits`]) first, then what is stored under a key
 //! ([`version`]), where it is stored ([`ring`]) and how all members agree on that ([`consensus`]),
 //! who is alive ([`gossip`]), how many answers are enough ([`quorum`]), which keys a bucket has
-//! ([`list`]), how replicas that differ find and repair it ([`merkle`]), when a tombstone may go
+//! ([`list`]) and how many ([`usage`]), how replicas that differ find and repair it ([`merkle`]), when a tombstone may go
 //! ([`reclaim`]), how much work a node takes on ([`flow`]), what operators say to nodes
 //! ([`admin_api`]), and who may do what ([`access`]). [`explore`] searches small models of the protocols for broken promises.
 
@@ -27,6 +27,8 @@ pub mod hinted_handoff;
 pub mod quorum;
 
 pub mod list;
+
+pub mod usage;
 
 pub mod merkle;
 

@@ -7,7 +7,9 @@ pub mod anti_entropy_state;
 pub mod handoff_schedule;
 pub mod hinted_handoff;
 pub mod merkle_scrub;
+pub mod purge;
 pub mod reclaim;
+pub mod recount;
 pub mod streaming;
 
 pub use anti_entropy::AntiEntropy;

@@ -68,8 +68,7 @@ fn enforce(control: &Control, document: Sealed) {
     }
     control.me.set_document(document.cluster_id, document.epoch, document.hash().0);
     tracing::info!(epoch = document.epoch, hash = %document.hash(), "cluster document applied");
-    // Before anybody can write a key of this cluster.
-    control.replica.trees().know(&document.token_secret.0);
+    control.replica.adopt(&document);
     *control.formed.borrow_mut() = Some(Arc::new(Formed::new(document)));
     control.closed.replace(Arc::default());
     control.enforced.notify_one();

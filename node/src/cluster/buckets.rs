@@ -18,10 +18,10 @@ use kvasir_core::ring::{
 };
 use tokio::sync::mpsc;
 
-use super::ballots;
 use super::control::Control;
 use super::errors::{ChangeError, ProposeError};
 use super::handle::{Asked, BucketChange};
+use super::{ballots, clear};
 
 /// How often a change is planned anew after another one was faster.
 const RACES_MAX: u32 = 5;
@@ -29,13 +29,30 @@ const RACES_MAX: u32 = 5;
 /// Carries out changes, one after the other, until nobody can ask any more.
 pub(super) async fn run(control: Rc<Control>, mut queue: mpsc::Receiver<Asked>) {
     while let Some(Asked { change, reply }) = queue.recv().await {
-        let outcome = carry_out(&control, &change).await;
+        let outcome = match &change {
+            BucketChange::Settings(bucket, change) => {
+                carry_out(&control, |newest| Ok(plan_settings(newest, bucket, change)?)).await
+            }
+            BucketChange::Restore(id, lock) => {
+                carry_out(&control, |newest| plan_restore(&control, newest, *id, lock.as_ref()))
+                    .await
+            }
+            BucketChange::Clear(bucket) => {
+                clear::carry_out(&control, bucket, || !reply.is_closed()).await
+            }
+        };
         match (&change, outcome.as_ref().map(|document| document.epoch)) {
             (BucketChange::Settings(bucket, _), Ok(epoch)) => {
                 tracing::info!(%bucket, epoch, "bucket settings applied")
             }
             (BucketChange::Settings(bucket, _), Err(error)) => {
                 tracing::warn!(%bucket, %error, "bucket settings did not change")
+            }
+            (BucketChange::Clear(bucket), Ok(epoch)) => {
+                tracing::info!(%bucket, epoch, "bucket cleared")
+            }
+            (BucketChange::Clear(bucket), Err(error)) => {
+                tracing::warn!(%bucket, %error, "clearing a bucket failed")
             }
             (BucketChange::Restore(id, lock), Ok(_)) => {
                 tracing::info!(id, held = lock.is_some(), "restore lock changed")
@@ -49,14 +66,13 @@ pub(super) async fn run(control: Rc<Control>, mut queue: mpsc::Receiver<Asked>) 
     }
 }
 
-async fn carry_out(control: &Rc<Control>, change: &BucketChange) -> Result<Sealed, ChangeError> {
+async fn carry_out(
+    control: &Rc<Control>,
+    plan: impl Fn(&Document) -> Result<Declared, ChangeError>,
+) -> Result<Sealed, ChangeError> {
     for _ in 0..RACES_MAX {
         let newest = control.newest().ok_or(ProposeError::NoCluster)?;
-        let planned = match change {
-            BucketChange::Settings(bucket, change) => plan_settings(&newest, bucket, change)?,
-            BucketChange::Restore(id, lock) => plan_restore(control, &newest, *id, lock.as_ref())?,
-        };
-        let Declared::Child(child) = planned else { return Ok(newest) };
+        let Declared::Child(child) = plan(&newest)? else { return Ok(newest) };
         match ballots::propose(control, Sealed::new(*child)).await {
             Ok(chosen) => return Ok(chosen),
             Err(ProposeError::Stale(_)) => {}

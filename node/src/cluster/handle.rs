@@ -98,4 +98,5 @@ pub enum BucketChange {
     Settings(BucketName, SettingsChange),
     /// Takes or advances the restore lock of this id; `None` releases it.
     Restore(u64, Option<RestoreLock>),
+    Clear(BucketName),
 }

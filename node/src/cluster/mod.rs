@@ -6,6 +6,7 @@ mod ballots;
 mod buckets;
 pub mod changes;
 mod cleanup;
+mod clear;
 pub mod control;
 mod discard;
 pub mod discovery;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use kvasir_core::gossip::Contact;
 use kvasir_core::id::NodeId;
 use kvasir_core::reclaim::Report;
+use kvasir_core::ring::restore;
 
 use super::control::Control;
 use super::fitness::{unfit, unfit_for_all};
@@ -20,7 +21,8 @@ pub(super) fn publish(control: &Control) {
         let serves = standing.not_serving.is_none();
         let peer_address = profile.addresses.peer.clone();
         let process = (profile.boot, profile.nonce);
-        let member = Member { peer_address, status, serves, report, process };
+        let outdated = !restore::is_supported_by(&profile.version);
+        let member = Member { peer_address, status, serves, report, process, outdated };
         (profile.id, member)
     };
     let members: BTreeMap<NodeId, Member> =

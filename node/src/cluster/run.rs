@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::control::Control;
 use super::handle::{Inbox, Question};
 use super::{
-    ballots, buckets, cleanup, driver, fitness, generations, gossip, publish, rebuilds,
+    ballots, buckets, cleanup, clear, driver, fitness, generations, gossip, publish, rebuilds,
     rollback_marks, seeds,
 };
 use crate::peer::{Refusal, Reply, Request};
@@ -24,6 +24,7 @@ pub async fn run(control: Rc<Control>, mut inbox: Inbox) {
     tokio::task::spawn_local(driver::run(control.clone()));
     tokio::task::spawn_local(rebuilds::run(control.clone()));
     tokio::task::spawn_local(cleanup::run(control.clone()));
+    tokio::task::spawn_local(clear::end_announcements(control.clone()));
     loop {
         tokio::select! {
             biased;

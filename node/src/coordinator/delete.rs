@@ -29,7 +29,8 @@ pub(super) async fn delete(
         None => read(worker, plan, &options.quorum()).await?.set.context().clone(),
     };
     let writes = Writes::One(Payload::Tombstone, None);
-    let mut order = Order { context: context.clone(), writes, over };
+    let mut order =
+        Order { context: context.clone(), writes, over, incarnation: plan.incarnation() };
     plan.token_fits(&context)?;
     let written = overwrite::write(worker, plan, &mut order, options).await?;
     context.insert(written.minted.dot);

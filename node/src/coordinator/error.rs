@@ -258,6 +258,7 @@ impl From<LocalError> for RequestError {
             LocalError::TooManySiblings { siblings, limit } => {
                 Self::TooManySiblings { siblings, limit }
             }
+            LocalError::Cleared { epoch } => Self::Moved { epoch },
             LocalError::StandInsFull => Self::StandInsFull,
             LocalError::NotCounted | LocalError::OldGeneration { .. } => {
                 Self::NotServing { reason: error.to_string() }

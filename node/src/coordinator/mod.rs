@@ -14,7 +14,8 @@
 //! An operation is written for one key, as a loop over the events of a `Quorum`. Its messages implement `outbox::Message`, which
 //! batches them with those of all other keys. Another kind of operation needs just these two things.
 //!
-//! `list` walks the ring partition by partition (`scan`), and `state` tells whether a part of it has changed.
+//! `list` walks the ring partition by partition (`scan`), and `state` tells whether a part of it has changed. `survey`
+//! asks all members for their counts.
 //!
 //! Invariants: a write that fails before it has a dot is *not applied*; after that, any failure is *unknown*. A quorum read
 //! returns only what a quorum holds.
@@ -47,6 +48,7 @@ mod retried_put;
 mod route;
 mod scan;
 mod state;
+mod survey;
 mod update;
 pub mod wire;
 mod witnesses;
@@ -56,13 +58,16 @@ mod write;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 
+use kvasir_core::id::NodeId;
 use kvasir_core::merkle::Node;
+use kvasir_core::usage::{ClusterUsage, Selection};
 use kvasir_core::version::{Step, Told};
 use tokio::time::Instant;
 
 pub use error::RequestError;
 pub use metrics::Metrics;
 pub use request::*;
+pub use survey::survey;
 pub use worker::Worker;
 
 impl Coordinator for Worker {
@@ -110,6 +115,23 @@ impl Coordinator for Worker {
 
     fn list(&self, request: ListRequest) -> LocalBoxFuture<'_, Result<ListPage, RequestError>> {
         Box::pin(async move { list::list(self, &request).await })
+    }
+
+    fn usage(
+        &self,
+        selection: Selection,
+        deadline: Instant,
+    ) -> LocalBoxFuture<'_, Result<ClusterUsage, RequestError>> {
+        Box::pin(survey::usage(self, selection, deadline))
+    }
+
+    fn fence<'a>(
+        &'a self,
+        bucket: &'a [u8],
+        epoch: u64,
+        deadline: Instant,
+    ) -> LocalBoxFuture<'a, Option<Vec<NodeId>>> {
+        Box::pin(survey::fence(self, bucket, epoch, deadline))
     }
 
     fn state(&self, part: Node, deadline: Instant) -> LocalBoxFuture<'_, Option<String>> {

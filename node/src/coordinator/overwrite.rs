@@ -33,12 +33,13 @@ pub(super) async fn write(
 async fn exactly(
     worker: &Worker,
     plan: &Rc<Plan>,
-    Order { mut context, writes, .. }: Order,
+    Order { mut context, writes, incarnation, .. }: Order,
     options: &Options,
 ) -> Result<Written, RequestError> {
     let read = read(worker, plan, &options.quorum()).await?.set;
     context.join(read.context());
     let above = read.top().map_or(Stamp::default(), |(_, newest)| newest.stamp);
     let writes = writes.above(above, worker.replica.key_now_ms());
-    write::write(worker, plan, &mut Order { context, writes, over: None }, options).await
+    write::write(worker, plan, &mut Order { context, writes, over: None, incarnation }, options)
+        .await
 }

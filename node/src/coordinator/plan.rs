@@ -92,6 +92,11 @@ impl Plan {
         Some((bucket, key, hash))
     }
 
+    /// Of the bucket.
+    pub fn incarnation(&self) -> u64 {
+        self.formed.ring.document().clears.incarnation(self.key.bucket())
+    }
+
     /// Whether the last write wins in the bucket.
     pub fn last_write_wins(&self) -> bool {
         self.settings.mode != Mode::Siblings

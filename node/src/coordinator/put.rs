@@ -47,6 +47,7 @@ pub(super) async fn put(
         context: plan.context(request.token.as_deref())?,
         writes: writes(worker, plan, request)?,
         over: plan.last_write_wins().then_some(Stamp::default()),
+        incarnation: plan.incarnation(),
     };
 
     let mut context = order.context.clone();

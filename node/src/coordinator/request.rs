@@ -9,6 +9,7 @@ use kvasir_core::id::NodeId;
 use kvasir_core::merkle::Node;
 use kvasir_core::quorum::Level;
 pub use kvasir_core::ring::Durability;
+use kvasir_core::usage::{ClusterUsage, Selection};
 use kvasir_core::version::{Life, Shape, SiblingSet, Step, Told, View, shape};
 use tokio::time::Instant;
 
@@ -288,6 +289,25 @@ pub struct ListRequest {
     pub deadline: Instant,
 }
 
+impl ListRequest {
+    /// For the keys of a bucket from a hash on, under the bucket's settings.
+    pub fn keys(bucket: Bytes, from_hash: u64, limit: usize, deadline: Instant) -> Self {
+        Self {
+            caller: Caller::Nobody,
+            bucket,
+            part: Node::RING,
+            prefix: Bytes::new(),
+            cursor: None,
+            from_hash,
+            limit: limit.clamp(1, PAGE_KEYS_MAX),
+            values: false,
+            r: None,
+            sloppy: None,
+            deadline,
+        }
+    }
+}
+
 /// A key that is there: at least one live value is shown under it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedKey {
@@ -367,6 +387,24 @@ pub trait Coordinator {
     fn keys<'a>(&'a self, request: KeysRequest, tell: Tell<'a>) -> LocalBoxFuture<'a, ()>;
     /// Lists a page of keys.
     fn list(&self, request: ListRequest) -> LocalBoxFuture<'_, Result<ListPage, RequestError>>;
+    /// Keys and bytes of buckets, from the counters of the members that respond by the deadline.
+    fn usage(
+        &self,
+        _selection: Selection,
+        _deadline: Instant,
+    ) -> LocalBoxFuture<'_, Result<ClusterUsage, RequestError>> {
+        Box::pin(async { Ok(ClusterUsage::default()) })
+    }
+    /// Has all members adopt the cluster document of an epoch, and returns those that did not confirm it. None if these could
+    /// acknowledge a write of the bucket by themselves, or if no clear of it can be recorded in the document.
+    fn fence<'a>(
+        &'a self,
+        _bucket: &'a [u8],
+        _epoch: u64,
+        _deadline: Instant,
+    ) -> LocalBoxFuture<'a, Option<Vec<NodeId>>> {
+        Box::pin(async { None })
+    }
     /// A text that is another one whenever something in a part of the ring is, whatever its bucket; none where too few
     /// owners say the same of it, or cannot say it quickly.
     fn state(&self, part: Node, deadline: Instant) -> LocalBoxFuture<'_, Option<String>>;

@@ -18,7 +18,7 @@ use super::{delete, put, update};
 pub(super) async fn get(worker: &Worker, get: GetRequest) -> Result<GetOutcome, RequestError> {
     let plan = Rc::new(worker.plan(&get.bucket, &get.key)?);
     match coordinate_get(worker, &plan, &get).await {
-        // This node has left the cluster.
+        // This node has left the cluster, or the bucket was cleared.
         Err(RequestError::Moved { .. }) => {
             match Box::pin(request(worker, &KeyRequest::Get(get))).await? {
                 KeyOutcome::Get(outcome) => Ok(outcome),
@@ -62,7 +62,8 @@ pub(super) async fn run(
             match coordinate(worker, &plan, request).await {
                 // Another owner may have room.
                 Err(RequestError::DiskFull { may_be_stored: false }) if plan.owns() => {}
-                Err(RequestError::Moved { .. }) if Instant::now() < request.deadline() => {
+                Err(RequestError::Moved { epoch }) if Instant::now() < request.deadline() => {
+                    Box::pin(worker.views.reach(epoch, request.deadline())).await;
                     plan = Rc::new(worker.plan(plan.key.bucket(), plan.key.key())?);
                     continue;
                 }
@@ -77,7 +78,7 @@ pub(super) async fn run(
             }
             Forwarded::Replan(epoch) => epoch,
         };
-        plan = worker.replan(&plan, epoch, request.deadline()).await?;
+        plan = worker.plan_again(&plan, epoch, request.deadline()).await?;
     }
 }
 

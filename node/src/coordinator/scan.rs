@@ -210,6 +210,9 @@ impl Worker {
         partition: Partition,
         deadline: Instant,
     ) -> Result<Scanned, LocalError> {
+        if !asked.stand_in && self.replica.is_emptied(&asked.bucket, partition) {
+            return Ok(Scanned { rows: Vec::new(), next: None });
+        }
         let range = scan::Range {
             bucket: asked.bucket,
             prefix: asked.prefix,
@@ -217,6 +220,7 @@ impl Worker {
             end: partition.range().1.checked_add(1),
             rows: asked.rows as usize,
             bytes: asked.bytes as usize,
+            clears: self.replica.clears(),
         };
         let store = match asked.stand_in {
             true => self.standins.store(),

@@ -33,7 +33,9 @@ pub async fn state(worker: &Worker, part: Node, deadline: Instant) -> Option<Str
         stream::iter(sums.map(|sum| async { sum.await.ok_or(()) })).buffer_unordered(AT_ONCE);
     let sum = sums.try_fold(0, |all, one| async move { Ok(all ^ one) }).await.ok()?;
     let key = &view.formed.as_ref()?.token_key;
-    Some(merkle::state(key, document.cluster_id, part, sum))
+    // A clear changes what is read long before it changes the trees.
+    let cleared = worker.views.load().formed.as_ref()?.ring.document().clears.latest();
+    Some(merkle::state(key, document.cluster_id, part, sum ^ cleared))
 }
 
 /// What most owners of a partition say of the part of it that is asked for.

@@ -32,6 +32,7 @@ pub(super) async fn update(
         run(&request.steps, before.as_ref(), worker.replica.key_now_ms(), plan.settings.ttl)
     };
     if let Some(order) = &mut order {
+        order.incarnation = plan.incarnation();
         overwrite::write(worker, plan, order, options).await?;
     }
     Ok(told)
@@ -116,6 +117,7 @@ fn order(change: Change, exactly: bool) -> Order {
             context: covers,
             writes: Writes::Change { leaves, counts, above },
             over: None,
+            incarnation: 0,
         };
     }
     let writes = match leaves.pop() {
@@ -132,7 +134,7 @@ fn order(change: Change, exactly: bool) -> Order {
 
 /// A write over whatever is there.
 fn blind(writes: Writes) -> Order {
-    Order { context: Context::new(), writes, over: Some(Stamp::default()) }
+    Order { context: Context::new(), writes, over: Some(Stamp::default()), incarnation: 0 }
 }
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ pub struct Worker {
 }
 
 /// A node that has left the cluster still forwards requests.
-fn serves_clients(view: &View) -> Result<(), RequestError> {
+pub(super) fn serves_clients(view: &View) -> Result<(), RequestError> {
     match &view.retired {
         Some(reason) if view.formed.is_some() && !view.left => {
             Err(RequestError::NotServing { reason: reason.clone() })
@@ -96,8 +96,23 @@ impl Worker {
         placements.get(view, partition)
     }
 
-    /// Plans the same key again, once the document of `epoch` has arrived.
+    /// A plan under which a running operation can go on. After a clear there is none: what it has read or written is gone,
+    /// so its request has to start over.
     pub(super) async fn replan(
+        &self,
+        plan: &Plan,
+        epoch: u64,
+        deadline: Instant,
+    ) -> Result<Rc<Plan>, RequestError> {
+        let new = self.plan_again(plan, epoch, deadline).await?;
+        match new.incarnation() == plan.incarnation() || self.planted.is(Bug::OutliveClear) {
+            true => Ok(new),
+            false => Err(RequestError::Moved { epoch: new.view.epoch() }),
+        }
+    }
+
+    /// Plans the same key again, once the document of `epoch` has arrived.
+    pub(super) async fn plan_again(
         &self,
         plan: &Plan,
         epoch: u64,

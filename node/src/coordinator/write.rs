@@ -58,8 +58,14 @@ pub(super) async fn write(
     loop {
         let written = round(worker, plan.clone(), order, options).await;
         let mut written = written.map_err(|error| match stored {
-            Some(acks) => error.after(acks),
-            None => error,
+            Some(acks)
+                if worker.replica.incarnation(plan.key.bucket()) <= order.incarnation
+                    || !matches!(error, RequestError::Moved { .. }) =>
+            {
+                error.after(acks)
+            }
+            // Nothing was stored, or a clear has removed it.
+            _ => error,
         })?;
         let repeats =
             order.over.is_some() && rounds < ROUNDS_MAX && !worker.planted.is(Bug::OneRound);
@@ -112,7 +118,10 @@ async fn round(
         };
         // The same change, with the same dot, goes to the new owners.
         let new = worker.replan(&plan, epoch, options.deadline).await;
-        let new = new.map_err(|_| RequestError::late(&quorum.tally, true))?;
+        let new = new.map_err(|error| match error {
+            RequestError::Moved { .. } => error,
+            _ => RequestError::late(&quorum.tally, true),
+        })?;
         let carried = carry_over((&plan, &quorum.tally), &new, options, replication.blind);
         tally = carried.map_err(|error| RequestError::from(error).after(1))?;
         drop(quorum);

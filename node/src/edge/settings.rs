@@ -46,6 +46,16 @@ impl Buckets for Settings {
         })
     }
 
+    fn clear(&self, bucket: BucketName) -> LocalBoxFuture<'_, Result<u64, SettingsError>> {
+        Box::pin(async move {
+            self.control
+                .change(BucketChange::Clear(bucket))
+                .await
+                .map(|document| document.epoch)
+                .map_err(told)
+        })
+    }
+
     fn admit(&self, bucket: &[u8], holder: Option<u64>) -> Result<(), SettingsError> {
         self.views.peek(|view| {
             let document = view.formed.as_ref().ok_or(SettingsError::NotFormed)?.ring.document();

@@ -13,6 +13,7 @@ use kvasir_core::list::name::NAME_MAX_BYTES;
 use kvasir_core::merkle::{BITS_MAX, Node};
 
 use kvasir_core::ring::{Durability, Partition};
+use kvasir_core::usage::{Report, Selection};
 use kvasir_core::version::{Dot, Outranked, Stamp};
 use serde::{Deserialize, Serialize};
 
@@ -125,6 +126,8 @@ pub enum Request {
     ReadByLeaves(Many<Option<Offer>>),
     /// Operations on keys. Protocol 2; it supersedes all requests above that name keys.
     Batch(Vec<Item>),
+    /// Send your counts, once the cluster document of this epoch is in force. Since 0.7.
+    Usage { epoch: u64, selection: Selection },
 }
 
 /// A write for all owners in a data center, sent to one of them. The frame's route and stamp are for all.
@@ -246,6 +249,8 @@ pub enum Reply {
     Sum(Option<u64>),
     /// A part of the response to [`Request::Batch`]: replies, each after the index of its item.
     Part(Bytes),
+    /// The response to [`Request::Usage`].
+    Usage(Box<Report>),
 }
 
 impl From<Result<Option<Outranked>, Refusal>> for Told {
@@ -304,6 +309,9 @@ impl Request {
             | Self::ApplyAll { .. }
             | Self::Sum(_)
             | Self::Reclaim(_) => Class::Data,
+            // The control thread asks for it, and has no other connections.
+            Self::Usage { selection: Selection::Node, .. } => Class::Control,
+            Self::Usage { .. } => Class::Data,
             Self::CopyRange { .. } => Class::Stream,
         }
     }
@@ -337,6 +345,7 @@ impl Request {
             | Self::ReadByLeaves(_)
             | Self::ApplyAll { .. }
             | Self::Sum(_)
+            | Self::Usage { .. }
             | Self::Relay(_) => Some(Work::Replica),
         }
     }
@@ -355,6 +364,7 @@ impl Request {
                 | Self::ReadStandIn { .. }
                 | Self::Scan(_)
                 | Self::Sum(_)
+                | Self::Usage { .. }
                 | Self::CopyRange { .. }
                 | Self::FetchDocument { .. }
                 | Self::MoveReport
@@ -383,6 +393,7 @@ impl Request {
             Self::Relay(_) => "relay",
             Self::Retired => "retired",
             Self::Batch(_) => "batch",
+            Self::Usage { .. } => "usage",
             Self::ApplyAll { .. } => "apply_all",
             Self::Sum(_) => "sum",
             Self::ReadKeyedDigests(_) => "read_keyed_digests",
@@ -431,6 +442,7 @@ impl Request {
             | Self::Repair(_)
             | Self::Sum(_)
             | Self::Retired
+            | Self::Usage { .. }
             | Self::Reclaim(_) => {}
         }
         Ok(request)
@@ -489,6 +501,7 @@ impl Reply {
             Self::Digests(_) => "digests",
             Self::AppliedAll(_) => "applied_all",
             Self::Part(_) => "part",
+            Self::Usage(_) => "usage",
             Self::Sum(_) => "sum",
         }
     }

@@ -65,6 +65,7 @@ fn owners(protocol: u8) -> (Handler, Rc<Other>) {
     let net = MemoryNet::new();
     let [first, second] = [1, 2].map(|number| node(number, document_of(&[("here", 2)]), &net));
     let member = crate::replica::Member {
+        outdated: false,
         peer_address: ADDRESS.into(),
         status: Status::Alive,
         serves: true,

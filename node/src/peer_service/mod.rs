@@ -18,6 +18,7 @@ use kvasir_core::id::NodeId;
 use kvasir_core::merkle::Node;
 use kvasir_core::reclaim::Ask;
 use kvasir_core::ring::Partition;
+use kvasir_core::usage::Selection;
 use kvasir_core::version::SiblingSet;
 
 use tokio::time::Instant;
@@ -110,6 +111,7 @@ impl Handler {
                 self.give((partition, since, from), at).await
             }
             Request::MoveReport => self.report_moves(),
+            Request::Usage { epoch, selection } => self.usage(from, epoch, &selection).await,
             about_keys => self.serve_v1(from, about_keys, head).await,
         };
         done.unwrap_or_else(Reply::Refused)
@@ -135,6 +137,25 @@ impl Handler {
         let pause_ms = tally.pause(&tally.giving, weight, self.http.waited());
         let (entries, next) = piece;
         Ok(Reply::Piece { entries, next, checksum, pause_ms })
+    }
+
+    /// A response also confirms that this node refuses requests from before the clears of that epoch.
+    async fn usage(
+        &self,
+        from: NodeId,
+        epoch: u64,
+        selection: &Selection,
+    ) -> Result<Reply, Refusal> {
+        let Worker { views, replica, standins, .. } = &*self.worker;
+        if views.load().epoch() < epoch {
+            self.control.pull(from, epoch);
+        }
+        match views.reach(epoch, Instant::now() + ON_ITS_WAY).await {
+            true => {
+                Ok(Reply::Usage(Box::new(replica.usage_report(&views.load(), standins, selection))))
+            }
+            false => Err(Refusal::BehindSender { epoch: views.load().epoch() }),
+        }
     }
 
     fn report_moves(&self) -> Result<Reply, Refusal> {

@@ -48,6 +48,9 @@ pub enum LocalError {
     /// The volume has little room left, which is kept for deletes. Another node may store the value.
     #[error("the disk is full: the remaining space is reserved for deletes")]
     NoRoom,
+    /// The write was planned before a clear of its bucket, and has to start over.
+    #[error("the bucket was cleared in epoch {epoch}")]
+    Cleared { epoch: u64 },
     /// A message names a place that is no key.
     #[error("the position is not a valid key")]
     Place,

@@ -31,7 +31,8 @@ use kvasir_storage::{Applied, Change, Snapshot, Store, TableKey};
 
 use super::error::LocalError;
 use super::hint_usage::{Shelf, Shelves};
-use super::local::{Minted, Order, Replica, engine, merge_into, mint_into};
+use super::local::{Replica, engine, merge_into};
+use super::order::{Minted, Order, mint_into};
 use crate::planted::Bug;
 
 /// Entries of the store are counted with this much beside their key and value.
@@ -173,9 +174,11 @@ impl StandIns {
     /// # Errors
     /// [`LocalError::Read`], [`LocalError::Record`].
     pub async fn read(&self, key: &TableKey) -> Result<SiblingSet, LocalError> {
-        match self.store.get(key).await? {
-            Some(bytes) => Ok(Record::decode_shared(&unstamped(&bytes).1)?.set),
-            None => Ok(SiblingSet::new()),
+        match self.store.get(key).await?.map(|stored| unstamped(&stored).1) {
+            Some(record) if !self.owned.is_cleared(key, &record) => {
+                Ok(Record::decode_shared(&record)?.set)
+            }
+            _ => Ok(SiblingSet::new()),
         }
     }
 
@@ -190,8 +193,8 @@ impl StandIns {
         durability: Durability,
     ) -> Result<Applied<Minted>, LocalError> {
         let stamped = self.owned.stamped(order)?;
-        let minter = self.owned.minter().clone();
-        let mint = move |old: Option<&[u8]>| mint_into(old, &minter, stamped);
+        let (minter, planted) = (self.owned.minter().clone(), self.owned.planted());
+        let mint = move |old: Option<&[u8]>| mint_into(old, &minter, stamped, planted);
         self.store_copy(key, None, durability, mint).await
     }
 
@@ -211,7 +214,7 @@ impl StandIns {
         self.owned.observe(&delta);
         let (minter, planted) = (self.owned.minter().clone(), self.owned.planted());
         let merge = move |old: Option<&[u8]>| {
-            let (record, _) = merge_into(old, &minter, &delta, planted)?;
+            let (record, _) = merge_into(old, &minter, (&delta, None), planted)?;
             let above = record.set.outranks(&delta);
             Ok((record, above))
         };

@@ -6,13 +6,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use arc_swap::ArcSwap;
 use bytes::{Buf, Bytes};
-use kvasir_core::limits::{SIBLINGS_REFUSE, VALUE_HARD_MAX_BYTES};
-use kvasir_core::ring::Durability;
-use kvasir_core::version::{
-    Context, Counter, Dot, HybridClock, Leaf, Life, Minter, Outranked, Payload, Record, Sibling,
-    SiblingSet, Stamp,
-};
+use kvasir_core::ring::{Clears, Document, Durability};
+use kvasir_core::version::{HybridClock, Minter, Outranked, Record, SiblingSet, Stamp};
 use kvasir_storage::{Applied, Change, ReadError, Store, TableKey, Ticket, WriteError};
 
 use super::disk_space::Room;
@@ -20,88 +17,11 @@ use super::error::LocalError;
 use super::generation::Generation;
 
 use super::merkle_tree::Trees;
+use super::order::{Minted, Order, decode, mint_into, value_bytes};
 use super::pending_erase::Leaving;
+use super::usage::Usage;
 use crate::planted::{Bug, Planted};
 use crate::world::Clock;
-
-/// Bytes of values up to which clients may add siblings to one key, so that a set always travels whole.
-const SET_MAX_BYTES: usize = VALUE_HARD_MAX_BYTES;
-
-/// What a client wants written, before it has a dot.
-#[derive(Debug, Clone)]
-pub struct Order {
-    /// What the client has seen.
-    pub context: Context,
-    /// What is written.
-    pub writes: Writes,
-    /// Where the last write wins: a stamp above which it must stand. Then it also supersedes all that this
-    /// node holds, seen by the client or not. None elsewhere, and where a write takes the place of exactly what was read.
-    pub over: Option<Stamp>,
-}
-
-/// What a write leaves.
-#[derive(Debug, Clone)]
-pub enum Writes {
-    /// A value or a tombstone, and how long it lives, if not for ever.
-    One(Payload, Option<Life>),
-    /// What commands on the key left.
-    Change {
-        leaves: Vec<Leaf>,
-        /// How many increments of each counter.
-        counts: Vec<(Counter, u64)>,
-        /// The highest stamp that was read: the write comes after it.
-        above: Stamp,
-    },
-}
-
-impl Writes {
-    fn payloads(&self) -> impl Iterator<Item = &Payload> {
-        let (one, leaves) = match self {
-            Self::One(payload, _) => (Some(payload), &[][..]),
-            Self::Change { leaves, .. } => (None, &leaves[..]),
-        };
-        one.into_iter().chain(leaves.iter().map(|leaf| &leaf.payload))
-    }
-
-    /// Bytes of its values.
-    pub fn bytes(&self) -> usize {
-        self.payloads().filter_map(Payload::value).map(Bytes::len).sum()
-    }
-
-    /// Whether it stores anything new, and does not only take away.
-    pub fn adds(&self) -> bool {
-        let counts = matches!(self, Self::Change { counts, .. } if !counts.is_empty());
-        counts || self.payloads().any(|payload| payload.value().is_some())
-    }
-
-    /// The same over what was read, up to this stamp.
-    #[must_use]
-    pub fn above(self, read: Stamp, now_ms: u64) -> Self {
-        match self {
-            Self::One(payload, life) => {
-                let ends_ms = life.map(|life| life.end_ms(Stamp::from_millis(now_ms)));
-                let leaves = vec![Leaf { payload, ends_ms, stamp: None }];
-                Self::Change { leaves, counts: Vec::new(), above: read }
-            }
-            Self::Change { leaves, counts, above } => {
-                Self::Change { leaves, counts, above: above.max(read) }
-            }
-        }
-    }
-}
-
-/// A write that has its dot.
-#[derive(Debug, Clone)]
-pub struct Minted {
-    /// The name of the write.
-    pub dot: Dot,
-    /// The siblings of the same value that it took the place of unseen.
-    pub equals: Vec<Dot>,
-    /// What travels to the other owners.
-    pub delta: SiblingSet,
-    /// The local record with the write in it, as it is stored.
-    pub record: Bytes,
-}
 
 /// The set in [`Minted::record`].
 pub fn set_of(record: &Bytes) -> SiblingSet {
@@ -134,6 +54,10 @@ pub struct Replica {
     generation: Arc<Generation>,
     leaving: Leaving,
     room: Arc<Room>,
+    usage: Arc<Usage>,
+    clears: ArcSwap<Clears>,
+    /// For how long an expired value is kept.
+    expired_kept_ms: u64,
 }
 
 impl Replica {
@@ -155,6 +79,9 @@ impl Replica {
             generation: Arc::default(),
             leaving: Leaving::default(),
             room: Arc::new(Room::new(0)),
+            usage: Arc::default(),
+            clears: ArcSwap::default(),
+            expired_kept_ms: u64::MAX,
         }
     }
 
@@ -162,6 +89,49 @@ impl Replica {
     #[must_use]
     pub fn with_reserve(self, bytes: u64) -> Self {
         Self { room: Arc::new(Room::new(bytes)), ..self }
+    }
+
+    /// The same with the counts that observe its store.
+    #[must_use]
+    pub fn with_usage(self, usage: Arc<Usage>) -> Self {
+        Self { usage, ..self }
+    }
+
+    /// The same, which may free a value so long after it expired.
+    #[must_use]
+    pub fn freeing_after(self, expired_kept_ms: u64) -> Self {
+        Self { expired_kept_ms, ..self }
+    }
+
+    /// Values that had expired by this time may be freed.
+    pub fn expiry_cutoff_ms(&self) -> u64 {
+        self.now_ms().saturating_sub(self.expired_kept_ms)
+    }
+
+    /// Prepares for a cluster document, before any request is served under it.
+    pub fn adopt(&self, document: &Document) {
+        self.trees.know(&document.token_secret.0);
+        self.usage.partition_by(document.partition_bits);
+        self.clears.store(Arc::new(document.clears.clone()));
+    }
+
+    pub fn usage(&self) -> &Usage {
+        &self.usage
+    }
+
+    pub fn clears(&self) -> Arc<Clears> {
+        self.clears.load_full()
+    }
+
+    /// Records of an earlier incarnation of the bucket count as absent.
+    pub fn incarnation(&self, bucket: &[u8]) -> u64 {
+        if self.planted.is(Bug::ShowCleared) { 0 } else { self.clears.load().incarnation(bucket) }
+    }
+
+    /// Whether a record is from before the last clear of its bucket.
+    pub fn is_cleared(&self, key: &TableKey, record: &[u8]) -> bool {
+        let current = self.incarnation(key.bucket());
+        current > 0 && Record::incarnation(record).is_some_and(|own| own < current)
     }
 
     /// Whether this node stores no new values for want of room.
@@ -289,7 +259,7 @@ impl Replica {
         key: &TableKey,
         found: Result<Option<Bytes>, ReadError>,
     ) -> Result<SiblingSet, LocalError> {
-        match found? {
+        match found?.filter(|record| !self.is_cleared(key, record)) {
             Some(bytes) => {
                 let set = Record::decode_shared(&bytes)?.set;
                 let leaves = self.leaving.has(key, || set.digest().0);
@@ -320,10 +290,10 @@ impl Replica {
         }
     }
 
-    /// Whether what is stored under a key is about to be erased by all owners, and so offered to nobody.
+    /// Whether what is stored under a key is about to be erased, by reclaim or after a clear, and so offered to nobody.
     pub(super) fn leaves(&self, key: &TableKey, record: &[u8]) -> bool {
         let digest = || Record::decode(record).map_or([0; 16], |record| record.set.digest().0);
-        self.leaving.has(key, digest)
+        self.is_cleared(key, record) || self.leaving.has(key, digest)
     }
 
     /// The whole record of a key, its local field too: for the replica read of the admin port.
@@ -366,9 +336,9 @@ impl Replica {
         durability: Durability,
     ) -> Result<Ticket<Updated<Minted>>, LocalError> {
         let stamped = self.stamped(order)?;
-        let minter = self.minter.clone();
+        let (minter, planted) = (self.minter.clone(), self.planted);
         Ok(self.store.update(key, engine(durability), move |old| {
-            match mint_into(old, &minter, stamped) {
+            match mint_into(old, &minter, stamped, planted) {
                 Ok((_, minted)) => (Change::Put(minted.record.clone()), Ok(minted)),
                 Err(error) => (Change::Keep, Err(error)),
             }
@@ -426,17 +396,28 @@ impl Replica {
         durability: Durability,
         told: impl FnOnce(&SiblingSet, &SiblingSet, bool) -> T + Send + 'static,
     ) -> Ticket<Updated<T>> {
+        let delta = if delta.incarnation() < self.incarnation(key.bucket()) {
+            SiblingSet::new()
+        } else {
+            delta
+        };
         self.observe(&delta);
+        // Only a record with a TTL can have been freed; the others need no look at the clock.
+        let expires = delta.siblings().values().any(|sibling| sibling.expires_ms.is_some());
+        let cutoff_ms = expires.then(|| self.expiry_cutoff_ms());
         let (minter, planted) = (self.minter.clone(), self.planted);
         let (generation, room) = (self.generation.clone(), self.room.clone());
         self.store.update(key, engine(durability), move |old| {
             if let Err(error) = in_time(&generation, stamp, planted) {
                 return (Change::Keep, Err(error));
             }
-            let merged = merge_into(old, &minter, &delta, planted);
+            let merged = merge_into(old, &minter, (&delta, cutoff_ms), planted);
             split(merged.and_then(|(record, changed)| {
-                if changed {
-                    room.for_set(&delta)?;
+                if changed
+                    && let Err(full) = room.for_set(&delta)
+                    && !only_sets_ttl(old, &delta, &record)?
+                {
+                    return Err(full);
                 }
                 let out = told(&record.set, &delta, changed);
                 Ok((changed.then_some(record), out))
@@ -477,73 +458,27 @@ fn split<T>(outcome: Result<(Option<Record>, T), LocalError>) -> (Change, Result
     }
 }
 
-fn decode(old: Option<&[u8]>) -> Result<Option<Record>, LocalError> {
-    Ok(old.map(Record::decode).transpose()?)
+/// A new TTL comes with the values, and needs no room if they are here already.
+fn only_sets_ttl(old: Option<&[u8]>, delta: &SiblingSet, new: &Record) -> Result<bool, LocalError> {
+    Ok(delta.sets_ttl()
+        && decode(old)?.is_some_and(|old| value_bytes(&new.set) <= value_bytes(&old.set)))
 }
 
-pub(super) fn mint_into(
-    old: Option<&[u8]>,
-    minter: &Minter,
-    (Order { mut context, writes, over }, own): (Order, Stamp),
-) -> Result<(Record, Minted), LocalError> {
-    let (record, mut stamp) = (decode(old)?, own);
-    if let Some(floor) = over {
-        stamp = stamp.max(floor.next());
-        if let Some(record) = &record {
-            if record.set.has_parts() {
-                return Err(LocalError::HoldsParts);
-            }
-            stamp = record.set.stamp_over(stamp);
-            context.join(record.set.context());
-        }
-    }
-    // Expired values and tombstones count: they stay in the record until somebody covers them.
-    let before = record.as_ref().map_or(0, |r| values(&r.set));
-    let bytes_before = record.as_ref().map_or(0, |r| value_bytes(&r.set));
-    let minted = match writes {
-        Writes::One(payload, life) => {
-            let expires_ms = life.map(|life| life.end_ms(own));
-            minter.mint(record, &context, Sibling { stamp, payload, expires_ms })?
-        }
-        Writes::Change { leaves, counts, above } => {
-            let stamp = stamp.max(above.next());
-            let siblings = leaves.into_iter().map(|leaf| leaf.sibling(stamp));
-            minter.mint_exactly(record, (&context, &[]), siblings, &counts)?
-        }
-    };
-    let siblings = values(&minted.record.set);
-    // A write that resolves siblings is always taken, even from above the limit.
-    if siblings > SIBLINGS_REFUSE && siblings > before {
-        return Err(LocalError::TooManySiblings { siblings: before, limit: SIBLINGS_REFUSE });
-    }
-    let bytes = value_bytes(&minted.record.set);
-    if bytes > SET_MAX_BYTES && bytes > bytes_before {
-        return Err(LocalError::TooManySiblings { siblings: before, limit: before });
-    }
-    let kvasir_core::version::Minted { dot, record, delta, equals } = minted;
-    let stored = Bytes::from(record.encode());
-    Ok((record, Minted { dot, equals, delta, record: stored }))
-}
-
-/// Siblings of the key as a whole. Parts of a hash or a set are bounded by their bytes.
-fn values(set: &SiblingSet) -> usize {
-    set.siblings().values().filter(|sibling| sibling.payload.part().is_none()).count()
-}
-
-/// Bytes of the values in a set.
-fn value_bytes(set: &SiblingSet) -> usize {
-    let bytes = |sibling: &Sibling| sibling.payload.value().map_or(0, Bytes::len);
-    set.siblings().values().map(bytes).sum()
-}
-
-/// The record with a set merged in, and whether that changed it.
+/// The record with a set merged in, and whether that changed it. If either side has freed a key that had expired by
+/// `cutoff_ms`, so has the result: otherwise repair would keep bringing its values back.
 pub(super) fn merge_into(
     old: Option<&[u8]>,
     minter: &Minter,
-    delta: &SiblingSet,
+    (delta, cutoff_ms): (&SiblingSet, Option<u64>),
     planted: Planted,
 ) -> Result<(Record, bool), LocalError> {
-    let (mut record, changed) = minter.accept(decode(old)?, delta)?;
+    let stored = decode(old)?;
+    let cutoff_ms = cutoff_ms
+        .filter(|_| stored.as_ref().is_some_and(|stored| stored.set.differs_by_freeing(delta)));
+    let (mut record, mut changed) = minter.accept(stored, delta)?;
+    if cutoff_ms.is_some_and(|cutoff_ms| record.set.free_expired(cutoff_ms)) {
+        changed = old != Some(&record.encode());
+    }
     record.set = spoilt(record.set, planted);
     Ok((record, changed))
 }

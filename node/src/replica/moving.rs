@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::error::LocalError;
 use super::local::Replica;
 use super::move_stats::Tally;
+pub use super::usage::keys;
 use super::view::{View, Views};
 
 /// Most entries of a piece.
@@ -151,12 +152,6 @@ fn held(slot: &Slot, me: NodeId) -> Option<u64> {
     }
 }
 
-/// The keys of a partition: from the first to before the second, or to the end.
-pub fn keys(partition: Partition) -> (TableKey, Option<TableKey>) {
-    let (first, last) = partition.range();
-    (TableKey::first_of(first), last.checked_add(1).map(TableKey::first_of))
-}
-
 /// Whether a range of which data was lost has keys of a partition.
 pub fn overlaps(range: &LostRange, partition: Partition) -> bool {
     let (first, end) = keys(partition);
@@ -220,7 +215,7 @@ impl Replica {
         let chunk = scan.await?;
         let mut entries = Vec::with_capacity(chunk.entries.len());
         for (key, value) in chunk.entries {
-            if partition.contains(key.hash()) {
+            if partition.contains(key.hash()) && !self.is_cleared(&key, &value) {
                 let set = Record::decode_shared(&value)?.set;
                 entries.push((key.encoded().clone(), Bytes::from(set.encode())));
             }

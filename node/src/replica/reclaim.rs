@@ -51,7 +51,7 @@ impl Holder {
 
     /// Answers the first owner of a partition, or this node itself when it is that.
     pub async fn answer(&self, view: &View, partition: Partition, ask: Ask) -> Say {
-        let document = view.formed.as_ref().map_or(0, |formed| formed.ring.epoch());
+        let document = view.formed.as_ref().map_or(0, |formed| formed.ring.document().base_epoch());
         let early = self.replica.planted().is(Bug::EraseEarly);
         match ask {
             Ask::Confirm { document: of, .. } if of != document => Say::No(Why::Document),

@@ -1,15 +1,17 @@
 //! A piece of what one replica holds of a bucket, or of all, from a place of its order on, for a list.
 //!
-//! The store is sorted by hash first, so the keys of a bucket lie between those of all others: looking
-//! for them costs reading what lies there, whatever its bucket. A piece therefore ends after a number of
-//! entries looked at, not only after a number of rows, and says how far it came.
+//! The store skips most keys of other buckets, but not those that lack the prefix or were cleared. A piece therefore ends after
+//! a number of entries looked at, not only after a number of rows, and says how far it came.
 //!
 //! Invariants: a piece holds every key of the bucket between its beginning and its end, as one moment had
 //! it; it always comes further than where it began. A record that does not decode fails the piece: it is
 //! never left out.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kvasir_core::list::Place;
+use kvasir_core::ring::Clears;
 use kvasir_core::version::{Record, SiblingSet};
 use kvasir_storage::{Store, TableKey};
 use tokio::time::Instant;
@@ -37,6 +39,8 @@ pub struct Range {
     pub rows: usize,
     /// Bytes of the rows, as `weigh` counts them; the first row may exceed them.
     pub bytes: usize,
+    /// Records from before these are left out.
+    pub clears: Arc<Clears>,
 }
 
 /// What was found.
@@ -59,7 +63,10 @@ pub async fn piece<T>(
     until: Instant,
     make: impl Fn(SiblingSet) -> (T, usize),
 ) -> Result<Piece<T>, LocalError> {
-    let snapshot = store.snapshot();
+    let snapshot = match range.bucket.is_empty() {
+        true => store.snapshot(),
+        false => store.snapshot().of_bucket(range.bucket.clone()),
+    };
     let end = range.end.map(TableKey::first_of);
     let mut at = range.first();
     let (mut rows, mut bytes) = (Vec::new(), 0);
@@ -73,7 +80,11 @@ pub async fn piece<T>(
             if rows.len() >= range.rows || (bytes >= range.bytes && !rows.is_empty()) {
                 return Ok(Piece { rows, next: Some(place) });
             }
-            let (row, weight) = make(Record::decode_shared(&unstamped(value).1)?.set);
+            let set = Record::decode_shared(&unstamped(value).1)?.set;
+            if set.incarnation() < range.clears.incarnation(key.bucket()) {
+                continue;
+            }
+            let (row, weight) = make(set);
             bytes += weight + place.key.len();
             rows.push((place, row));
         }
@@ -133,8 +144,6 @@ fn place_in(range: &Range, key: &TableKey) -> Option<Place> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use kvasir_core::version::{Actor, Context, Sibling, Stamp};
     use kvasir_storage::{Durability, MemoryDisk, NoObserver, StoreOptions, Threads};
 
@@ -171,7 +180,15 @@ mod tests {
 
     fn range(bucket: &'static str, rows: usize) -> Range {
         let (bucket, prefix) = (Bytes::from_static(bucket.as_bytes()), Bytes::new());
-        Range { bucket, prefix, from: Place::START, end: None, rows, bytes: 1 << 20 }
+        Range {
+            bucket,
+            prefix,
+            from: Place::START,
+            end: None,
+            rows,
+            bytes: 1 << 20,
+            clears: Arc::default(),
+        }
     }
 
     #[tokio::test]
@@ -202,7 +219,9 @@ mod tests {
                 );
             }
         }
-        let (none, pieces) = all(&store, range("b", 10), true).await;
+        assert_eq!(all(&store, range("b", 10), true).await, (Vec::new(), 1));
+        let (none, pieces) =
+            all(&store, Range { prefix: Bytes::from_static(b"y"), ..range("bb", 10) }, true).await;
         assert!(none.is_empty() && pieces > 3, "{pieces} pieces say how far they came");
         let some = Range { prefix: Bytes::from_static(b"x/"), end: Some(300), ..range("bb", 9) };
         assert_eq!(all(&store, some, true).await.0.len(), 100);

@@ -44,6 +44,8 @@ pub struct Member {
     pub report: Report,
     /// Boot and nonce of the process that carries its id.
     pub process: (u64, u64),
+    /// It runs a version before 0.7.
+    pub outdated: bool,
 }
 
 impl Member {
@@ -144,6 +146,13 @@ impl View {
             && (self.generation, &self.retired, self.left)
                 == (other.generation, &other.retired, other.left)
             && members(self).eq(members(other))
+    }
+
+    /// Whether a member is known to run a version before 0.7.
+    pub fn has_outdated(&self) -> bool {
+        let mut listed =
+            self.formed.iter().flat_map(|formed| formed.ring.document().members.keys());
+        listed.any(|node| self.members.get(node).is_some_and(|member| member.outdated))
     }
 
     /// Epoch of the newest document here; 0 without one.
@@ -452,6 +461,7 @@ pub(crate) mod tests {
             serves: true,
             report: Report { generation: 0, document: 0, held: Held::default() },
             process: (5, 40),
+            outdated: false,
         };
         let alive = listed(Status::Alive);
         assert!(alive.may_be((5, 40)) && alive.may_be((3, 40)), "it is the same process");

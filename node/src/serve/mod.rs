@@ -9,6 +9,7 @@
 
 pub mod access_file;
 pub mod admin;
+mod background;
 mod dns;
 mod first_start;
 pub mod logging;

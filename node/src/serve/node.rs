@@ -20,10 +20,8 @@ use rand::{Rng, SeedableRng};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use super::{access_file, packing};
-use crate::background::{
-    AntiEntropy, Copying, HintedHandoff, Reclaiming, Repairs, TreeScrub, streaming,
-};
+use super::{access_file, background, packing};
+use crate::background::{Repairs, streaming};
 use crate::backpressure::Pressure;
 use crate::cluster::Inbox;
 use crate::cluster::discovery::Gathering;
@@ -48,7 +46,7 @@ use crate::edge::stats::RequestStats;
 use crate::peer::{Hello, Me, PeerListener, Peers};
 use crate::peer_service::Handler;
 use crate::planted::Bug;
-use crate::replica::{Holder, Moving, Replica, StandIns, Trees, View, Views};
+use crate::replica::{Holder, Moving, Observers, Replica, StandIns, Trees, Usage, View, Views};
 use crate::shared::Shared;
 use crate::small_files::SmallFiles;
 use crate::tls::{self, TlsError};
@@ -147,9 +145,11 @@ pub fn open(
     let secret = identity::cluster_secret(&files)?;
     let (repair, datacenter) = (&config.repair, &config.node.datacenter);
     let trees = Arc::new(Trees::new(repair.enabled, repair.tree_bits, secret, world.planted));
+    let usage = Arc::new(Usage::default());
+    let observers = Arc::new(Observers(trees.clone(), usage.clone()));
     let options = config.storage.options(dir.join("store"));
     // The store takes the lock of the directory: from here on this process is alone with it.
-    let store = Store::open(options, world.disk.clone(), world.maintenance.clone(), trees.clone())?;
+    let store = Store::open(options, world.disk.clone(), world.maintenance.clone(), observers)?;
     let kept = config.handoff.options(dir.join("standins"), &config.storage);
     let kept =
         Store::open(kept, world.disk.clone(), world.maintenance.clone(), Arc::new(NoObserver))?;
@@ -166,6 +166,7 @@ pub fn open(
         Schedule::new(repair.interval.as_millis(), config.handoff.hints_max_age.as_millis());
     let repairs = Arc::new(Repairs::new(schedule, trees.clone()));
     let replica = Replica::new((store, trees), minter, world.clock.clone(), world.planted);
+    let replica = replica.with_usage(usage).freeing_after(config.reclaim.min_age.as_millis());
     let replica = Arc::new(replica.with_reserve(config.storage.reserve.0));
     replica.generation().start(generation);
     let cap = |size: crate::config::Size| Cap { max_bytes: size.0 };
@@ -429,7 +430,7 @@ impl Worker {
             started: Instant::now(),
             served: shared.served.clone(),
         });
-        let repairing = start_background_tasks(&shared, &world, &coordinator);
+        let repairing = background::start(&shared, &world, &coordinator);
         let (config, stats) = (shared.config.clone(), shared.peer_stats.clone());
         let late_max = config.workers.late_max.0;
         let pressure = Pressure::new(bounds::shares(&config), late_max, shared.pressure.clone());
@@ -520,75 +521,4 @@ fn new_coordinator(shared: &Arc<Shared>, world: &World) -> coordinator::Worker {
         },
         planted: world.planted,
     }
-}
-
-fn taking_over(shared: &Arc<Shared>, world: &World, coordinator: &coordinator::Worker) -> Copying {
-    let (dir, requests) = (&shared.config.node.data_dir, shared.http_stats.requests.clone());
-    Copying {
-        replica: coordinator.replica.clone(),
-        views: coordinator.views.clone(),
-        peers: coordinator.peers.clone(),
-        moving: shared.moving.clone(),
-        files: SmallFiles::new(world.disk.clone(), world.maintenance.clone(), dir),
-        stored: Cell::new(None),
-        felt: Rc::new(move || requests.waited()),
-    }
-}
-
-/// Starts what repairs replicas, on the first worker that asks: hinted handoff, the copies of partitions that move
-/// here, anti-entropy, the scrub of its tree.
-fn start_background_tasks(
-    shared: &Arc<Shared>,
-    world: &World,
-    coordinator: &coordinator::Worker,
-) -> Vec<tokio::task::JoinHandle<()>> {
-    if shared.repairing.swap(true, Ordering::Relaxed) {
-        return Vec::new();
-    }
-    let mut tasks = vec![tokio::task::spawn_local(taking_over(shared, world, coordinator).run())];
-    let handoff_task = HintedHandoff {
-        replica: coordinator.replica.clone(),
-        standins: coordinator.standins.clone(),
-        views: coordinator.views.clone(),
-        peers: coordinator.peers.clone(),
-        batcher: coordinator.batcher.clone(),
-        hints_max_age: shared.config.handoff.hints_max_age.0,
-    };
-    tasks.push(tokio::task::spawn_local(handoff_task.run()));
-    if coordinator.replica.trees().is_on() {
-        let (requests, peers) = (shared.http_stats.requests.clone(), shared.served.clone());
-        let served: Rc<dyn Fn() -> u64> =
-            Rc::new(move || requests.completed() + peers.load(Ordering::Relaxed));
-        let scrub = TreeScrub {
-            replica: coordinator.replica.clone(),
-            repairs: shared.repairs.clone(),
-            interval: shared.config.repair.scrub_interval.0,
-            served: served.clone(),
-        };
-        let comparing = AntiEntropy {
-            replica: coordinator.replica.clone(),
-            standins: coordinator.standins.clone(),
-            views: coordinator.views.clone(),
-            peers: coordinator.peers.clone(),
-            repairs: shared.repairs.clone(),
-            pace: shared.pace.clone(),
-            served,
-        };
-        tasks.push(tokio::task::spawn_local(scrub.run()));
-        tasks.push(tokio::task::spawn_local(comparing.run()));
-    }
-    let config = &shared.config.reclaim;
-    let reclaiming = Reclaiming {
-        replica: coordinator.replica.clone(),
-        holder: shared.holder.clone(),
-        views: coordinator.views.clone(),
-        peers: coordinator.peers.clone(),
-        metrics: shared.reclaim.clone(),
-        min_age: config.min_age.0,
-        pause: config.pause.0,
-        rate: config.rate.0,
-        planted: coordinator.planted,
-    };
-    tasks.push(tokio::task::spawn_local(reclaiming.run()));
-    tasks
 }

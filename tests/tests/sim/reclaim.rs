@@ -190,7 +190,8 @@ fn the_backlog_grows_while_a_member_is_down_and_its_space_returns_without_more_w
             0 < backlogs[0] && backlogs[0] < backlogs[1] && backlogs[1] <= KEYS,
             "{backlogs:?}"
         );
-        assert!(total(&sim, 2, "backlog_bytes").await > backlogs[1] * 2_000);
+        // Their values are freed already.
+        assert!((30..100).contains(&(total(&sim, 2, "backlog_bytes").await / backlogs[1])));
         assert!(sim.metric(0, "kvasir_storage_table_bytes").await > 0.0);
         sim.start(2);
         sim.until_ready(2).await;

@@ -23,7 +23,8 @@ const CORE: &[Row] = &[
     ("list", &["id", "limits", "version"]),
     ("merkle", &["id", "ring", "version"]),
     ("reclaim", &["id", "version"]),
-    ("admin_api", &["id", "limits", "version", "ring", "gossip", "quorum"]),
+    ("usage", &["ring", "version"]),
+    ("admin_api", &["id", "limits", "version", "ring", "gossip", "quorum", "usage"]),
     ("access", &[]),
 ];
 
@@ -268,7 +269,7 @@ const CLI: &[Row] = &[
     ("simulate", &["overwrite", "failure", "output"]),
     ("token", &["failure", "output"]),
     ("cert", &["failure", "credentials", "sanitize", "output", "servers"]),
-    ("buckets", &["failure", "output", "client"]),
+    ("buckets", &["failure", "output", "progress", "client"]),
     ("cluster", &["failure", "sanitize", "output", "client", "simulate"]),
     ("values", &["overwrite", "failure", "output", "client", "siblings"]),
     (

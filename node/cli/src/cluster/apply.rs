@@ -3,7 +3,6 @@
 //! The plan is shown before anything is posted. What is posted is planned again by the node that takes it, on
 //! the newest document: where the cluster changed in between, the command says so.
 
-use std::io::{BufRead, IsTerminal};
 use std::time::Duration;
 
 use clap::Args;
@@ -194,17 +193,8 @@ fn say(admin: &AdminTarget, status: &OperationStatus) -> Result<(), Failure> {
 
 /// Asks whoever sits at the terminal.
 fn agreed(risk: RiskLevel) -> Result<bool, Failure> {
-    if !std::io::stdin().is_terminal() {
-        return Err(Failure::usage(
-            "confirmation requires a terminal; nothing was changed",
-            "add --yes to skip the confirmation",
-        ));
-    }
     let careful = if risk == RiskLevel::High { "the risk is HIGH. " } else { "" };
-    eprint!("\n{careful}apply this plan? [y/N] ");
-    let mut line = String::new();
-    let read = std::io::stdin().lock().read_line(&mut line);
-    Ok(read.is_ok() && matches!(line.trim().to_ascii_lowercase().as_str(), "y" | "yes"))
+    output::confirm(&format!("\n{careful}apply this plan?"))
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::AdminTarget;
-use super::client::{Ask, Client};
+use super::client::{Ask, Client, Reply};
 use super::failure::{Exit, Failure};
 use super::output::{self, Format};
 use super::simulate::{Simulate, simulate};
@@ -107,7 +107,12 @@ pub struct WhereArguments {
 /// Is my data safe now?
 pub async fn status(arguments: &StatusArguments) -> Result<Exit, Failure> {
     let client = arguments.admin.client()?;
-    let status: Status = ask(&client, routes::STATUS).await?;
+    let target = format!("{}?usage=true", routes::STATUS);
+    let status: Status = match client.ask(&Ask::get(&target)).await? {
+        // 0.6 does not know the parameter.
+        reply if reply.status == 400 => ask(&client, routes::STATUS).await?,
+        reply => read(&client, &target, &reply)?,
+    };
     match arguments.admin.target.output {
         Format::Json => output::say_json(&status)?,
         Format::Table => output::say(&render::status(&status, output::colour_stdout()))?,
@@ -217,7 +222,10 @@ async fn ask_replica(
 
 /// Reads one answer of an admin port.
 pub(super) async fn ask<T: DeserializeOwned>(client: &Client, target: &str) -> Result<T, Failure> {
-    let reply = client.ask(&Ask::get(target)).await?;
+    read(client, target, &client.ask(&Ask::get(target)).await?)
+}
+
+fn read<T: DeserializeOwned>(client: &Client, target: &str, reply: &Reply) -> Result<T, Failure> {
     if reply.status != 200 {
         let problem = serde_json::from_slice::<Problem>(&reply.body).ok();
         if problem.is_some_and(|problem| problem.code == code::NOT_FORMED) {
@@ -229,7 +237,7 @@ pub(super) async fn ask<T: DeserializeOwned>(client: &Client, target: &str) -> R
         }
         return Err(reply.failure());
     }
-    client.read(&reply).map_err(|error| {
+    client.read(reply).map_err(|error| {
         Failure::error(
             format!("invalid response from {} to {target}: {error}", reply.server),
             "check that this is an admin port and that `kvasir version` matches the nodes",

@@ -65,11 +65,11 @@ pub fn status(status: &Status, colour: bool) -> String {
     }
     if !status.nodes.is_empty() {
         let titles = [
-            "ST", "NODE", "MACHINE", "ZONE", "DC", "OWNS", "LOAD", "HTTP", "ADMIN", "VERSION",
-            "FOR",
+            "ST", "NODE", "MACHINE", "ZONE", "DC", "OWNS", "KEYS", "LOAD", "HTTP", "ADMIN",
+            "VERSION", "FOR",
         ];
         let rows = status.nodes.iter().map(node_row).collect();
-        parts.push(format!("\n{}", table(&titles, &[5, 6], rows)));
+        parts.push(format!("\n{}", table(&titles, &[5, 6, 7], rows)));
     }
     parts.extend(next_step(status).map(|next| format!("\nnext: {next}")));
     parts.join("\n")
@@ -127,7 +127,8 @@ fn painted(line: &str, verdict: Verdict, colour: bool) -> String {
 
 fn node_row(node: &NodeStatus) -> Vec<String> {
     let dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
-    let load = node.load.as_ref();
+    let load =
+        node.usage.map(|usage| usage.disk_bytes).or(node.load.as_ref().map(|load| load.disk_bytes));
     vec![
         state(node),
         short(node.id),
@@ -135,7 +136,8 @@ fn node_row(node: &NodeStatus) -> Vec<String> {
         dash(&node.zone),
         dash(&node.datacenter),
         format!("{:.1}%", node.owned * 100.0),
-        load.map_or("-".into(), |load| bytes(load.disk_bytes + load.memory_bytes)),
+        node.usage.and_then(|usage| usage.keys).map_or("-".into(), grouped),
+        load.map_or("-".into(), bytes),
         dash(&node.http),
         dash(&node.admin),
         dash(&node.version),
@@ -429,6 +431,7 @@ mod tests {
             "http": format!("127.0.0.1:810{at}"), "peer": "", "admin": format!("127.0.0.1:830{at}"),
             "machine": format!("dev-{at}"), "rack": "", "zone": "z", "datacenter": "dc1",
             "weight": 100, "partitions": 2, "owned": 1.0 / 3.0, "version": "0.1.0",
+            "usage": (at == 1).then(|| json!({ "keys": 1234, "diskBytes": 4096 })),
             "load": (at == 0).then(|| json!({
                 "diskBytes": 2048, "memoryBytes": 0, "freeBytes": 0, "records": 1
             })),
@@ -486,10 +489,10 @@ mod tests {
             "\
 DEGRADED  all data readable
 
-ST  NODE      MACHINE  ZONE  DC    OWNS     LOAD  HTTP            ADMIN           VERSION  FOR
-UM  aaaaaaaa  dev-0    z     dc1  33.3%  2.0 KiB  127.0.0.1:8100  127.0.0.1:8300  0.1.0    1 m
-SM  bbbbbbbb  dev-1    z     dc1  33.3%        -  127.0.0.1:8101  127.0.0.1:8301  0.1.0    1 m
-DM  cccccccc  dev-2    z     dc1  33.3%        -  127.0.0.1:8102  127.0.0.1:8302  0.1.0    1 m
+ST  NODE      MACHINE  ZONE  DC    OWNS   KEYS     LOAD  HTTP            ADMIN           VERSION  FOR
+UM  aaaaaaaa  dev-0    z     dc1  33.3%      -  2.0 KiB  127.0.0.1:8100  127.0.0.1:8300  0.1.0    1 m
+SM  bbbbbbbb  dev-1    z     dc1  33.3%  1,234  4.0 KiB  127.0.0.1:8101  127.0.0.1:8301  0.1.0    1 m
+DM  cccccccc  dev-2    z     dc1  33.3%      -        -  127.0.0.1:8102  127.0.0.1:8302  0.1.0    1 m
 
 next: node cccccccc is down for 1 m: start it again on dev-2"
         );

@@ -174,6 +174,7 @@ fn row(id: NodeId, member: Option<&Member>, view: Option<&MemberView>, now_ms: u
         keeps_copies: view.is_some_and(|view| view.keeps_copies),
         disk_full: view.is_some_and(|view| view.disk_full),
         load: None,
+        usage: None,
     }
 }
 

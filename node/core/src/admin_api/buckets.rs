@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::ClusterId;
+use crate::id::{ClusterId, NodeId};
 use crate::ring::{BucketName, BucketSettings, Document, Restores};
 
 /// `GET` and `PUT /v1/buckets/{bucket}`: what holds for one bucket.
@@ -39,6 +39,18 @@ pub struct BucketList {
     /// Unfinished restores.
     #[serde(default, skip_serializing_if = "Restores::is_empty")]
     pub restores: Restores,
+}
+
+/// `POST /v1/buckets/{bucket}/clear`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cleared {
+    /// About how many keys this request removed.
+    pub keys: u64,
+    /// If present, keys are being deleted one by one: repeat the request with this `cursor`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+    /// Members that will learn of the clear when they are reachable again.
+    pub unconfirmed: Vec<NodeId>,
 }
 
 /// What tells a cluster from every other. Neither part ever changes.

@@ -24,7 +24,7 @@ pub mod sharing;
 pub mod status;
 
 pub use assemble::Answering;
-pub use buckets::{BucketAnswer, BucketList, ClusterIdentity};
+pub use buckets::{BucketAnswer, BucketList, Cleared, ClusterIdentity};
 pub use cluster::{BucketDefaults, DocumentAnswer, DocumentPut, InitRequest};
 pub use health::{PartitionHealth, Safety, Verdict};
 pub use operations::{

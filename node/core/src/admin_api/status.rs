@@ -217,6 +217,9 @@ pub struct NodeStatus {
     /// What its store holds; the answering node knows only its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub load: Option<NodeLoad>,
+    /// Its keys and disk space, if the request asked for them and the node responded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usage: Option<crate::usage::NodeUsage>,
 }
 
 /// What a node's store holds.

@@ -234,6 +234,7 @@ fn status() -> Status {
         shared_machines: vec![],
         tls: None,
         nodes: vec![NodeStatus {
+            usage: None,
             id: node(1),
             liveness: Liveness::Alive,
             for_ms: Some(1500),

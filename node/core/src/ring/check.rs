@@ -134,6 +134,12 @@ impl Document {
 
     fn validate_buckets(&self) -> Result<(), InvalidDocument> {
         require(self.buckets.len() <= MAX_BUCKETS, "buckets", "must have at most 1024 entries")?;
+        require(
+            self.clears.buckets.len() <= MAX_BUCKETS,
+            "clears",
+            "must have at most 1024 entries",
+        )?;
+        require(self.clears.latest() <= self.epoch, "clears", "must not name a later epoch")?;
         let replicas = self.replication.values().sum::<u32>();
         let all = self.buckets.values().chain([&self.defaults]);
         for settings in all {

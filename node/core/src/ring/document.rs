@@ -59,6 +59,37 @@ pub struct Document {
     /// Buckets that are locked for a restore.
     #[serde(default, skip_serializing_if = "Restores::is_empty")]
     pub restores: Restores,
+    #[serde(default, skip_serializing_if = "Clears::is_empty")]
+    pub clears: Clears,
+}
+
+/// The buckets that were cleared ([`super::clear`]).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Clears {
+    /// Each with the epoch of its last clear. An entry is never removed.
+    pub buckets: BTreeMap<BucketName, u64>,
+    /// The epoch of the last announcement.
+    pub(super) announced: u64,
+    pub(super) nonce: u32,
+    /// [`Document::base_epoch`] at that time.
+    pub(super) base: u64,
+}
+
+impl Clears {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The current incarnation of a bucket.
+    pub fn incarnation(&self, bucket: &[u8]) -> u64 {
+        self.buckets.get(bucket).copied().unwrap_or(0)
+    }
+
+    /// The epoch of the last clear of any bucket; 0 if there was none.
+    pub fn latest(&self) -> u64 {
+        self.buckets.values().copied().max().unwrap_or(0)
+    }
 }
 
 /// Settings of a bucket: what a request means that does not say otherwise.

@@ -49,6 +49,7 @@ impl Document {
             table: plan.table,
             operations: BTreeMap::new(),
             restores: Default::default(),
+            clears: Default::default(),
         };
         Ok((document, plan.warnings))
     }

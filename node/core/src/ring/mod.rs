@@ -15,6 +15,7 @@
 
 pub mod buckets;
 pub mod check;
+pub mod clear;
 pub mod consistent_hash;
 pub mod document;
 pub mod driver;
@@ -51,7 +52,7 @@ pub use buckets::{BucketRefused, SettingsChange};
 pub use check::InvalidDocument;
 pub use consistent_hash::key_hash;
 pub use document::{
-    BucketSettings, Document, DocumentHash, Durability, Mode, Owner, PartitionEntry, Sealed,
+    BucketSettings, Clears, Document, DocumentHash, Durability, Mode, Owner, PartitionEntry, Sealed,
 };
 pub use first::NewCluster;
 pub use handover::{Handover, Handovers};

@@ -47,11 +47,12 @@ pub struct Seat {
 impl Ring {
     /// Prepares a valid document.
     pub fn new(document: Sealed) -> Self {
+        let cleared = document.clears.latest();
         let prepared = document.table.iter().map(|entry| Prepared {
             owners: entry.owners().collect(),
             seats: seats(entry).collect(),
             places: entry.slots.values().flatten().map(Slot::place).collect(),
-            version: (entry.version, entry.entry_hash()),
+            version: (entry.version.max(cleared), entry.entry_hash()),
         });
         let partitions = prepared.collect();
         let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
@@ -106,7 +107,8 @@ impl Ring {
         self.prepared(partition).map_or(&[], |prepared| &prepared.seats)
     }
 
-    /// Version of a partition's entry and the hash of the entry, as requests carry them.
+    /// Version of a partition's entry and the hash of the entry, as requests carry them. A clear of any bucket counts
+    /// as a new version.
     pub fn version(&self, partition: Partition) -> Option<(u64, u64)> {
         Some(self.prepared(partition)?.version)
     }

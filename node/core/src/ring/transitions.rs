@@ -95,6 +95,9 @@ pub enum IllegalChange {
     /// A declared bucket is gone.
     #[error("bucket {0} was declared and cannot be undeclared")]
     BucketRemoved(String),
+    /// A clear is undone, was not announced, or comes with other changes.
+    #[error("`clears` cannot be edited. try: kvasir bucket clear")]
+    Clear,
     /// A finished operation differs, or a younger one was forgotten before an older one.
     #[error("operation {0} is finished and cannot be changed")]
     Operation(String),
@@ -126,6 +129,7 @@ impl IllegalChange {
             Self::BucketMode(_) => "bucket_mode_changed",
             Self::DefaultsMode => "defaults_mode_changed",
             Self::BucketRemoved(_) => "bucket_removed",
+            Self::Clear => "clears_changed",
             Self::Operation(_) => "finished_operation_changed",
             Self::OperationStep(_) => "running_operation_changed",
         }
@@ -220,6 +224,9 @@ fn judge_relocates(parent: &Document, child: &Document) -> Result<(), IllegalCha
 fn judge_buckets(parent: &Document, child: &Document) -> Result<(), IllegalChange> {
     if child.defaults.mode != parent.defaults.mode {
         return Err(IllegalChange::DefaultsMode);
+    }
+    if !parent.allows_clears_of(child) {
+        return Err(IllegalChange::Clear);
     }
     for (name, before) in &parent.buckets {
         match child.buckets.get(name) {

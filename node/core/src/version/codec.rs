@@ -1,4 +1,4 @@
-//! Sets and contexts as bytes, versions 1 and 2; version 3 is in [`super::table`]. Canonical: one value, one encoding.
+//! Sets and contexts as bytes, versions 1, 2 and 4; version 3 is in [`super::table`]. Canonical: one value, one encoding.
 //!
 //! Canonical bytes matter because trees and digests compare hashes of them, and because whatever
 //! decodes must mean the same on every node. The decoder therefore refuses any byte string that the
@@ -7,6 +7,7 @@
 //!
 //! ```text
 //! set      = version(1) context count sibling*            siblings by rising dot; a later version if it must be
+//!          | 4 fields(1) incarnation set                  an envelope around versions 1 to 3; fields: 1
 //! context  = count (actor count)* count dot*              vector by rising actor, cloud by rising dot
 //! actor    = tag(8, big-endian) serial
 //! dot      = actor count
@@ -37,6 +38,12 @@ use super::version_vector::Context;
 pub const SET_VERSION: u8 = 1;
 /// Of sets with lives in buckets of the `redis` mode ([`super::redis_commands`]).
 pub const TYPED_VERSION: u8 = 2;
+
+/// Of sets in a bucket that was cleared.
+pub const ENVELOPE_VERSION: u8 = 4;
+
+/// Each bit of an envelope's second byte announces a field.
+const FIELD_INCARNATION: u8 = 1;
 
 const FLAG_VALUE: u8 = 1;
 const FLAG_CONTENT_TYPE: u8 = 2;
@@ -114,6 +121,10 @@ impl SiblingSet {
 
     /// Appends the canonical bytes.
     pub fn encode_into(&self, out: &mut Vec<u8>) {
+        if self.incarnation() > 0 {
+            out.extend([ENVELOPE_VERSION, FIELD_INCARNATION]);
+            put_number(out, self.incarnation());
+        }
         let version = self.version();
         out.push(version);
         if version == TABLE_VERSION {
@@ -163,18 +174,14 @@ impl SiblingSet {
 
     /// Reads a set that ends where the reader ends.
     pub(super) fn read(mut reader: Reader<'_>) -> Result<Self, CodecError> {
-        let version = reader.byte("set")?;
+        let (incarnation, version) = reader.set_header()?;
         let set = match version {
-            SET_VERSION | TYPED_VERSION => reader.set(version)?,
             TABLE_VERSION => table::read_set(&mut reader)?,
-            found => {
-                let (what, known) = ("set", TABLE_VERSION);
-                return Err(CodecError::UnknownVersion { what, found, known });
-            }
+            _ => reader.set(version)?,
         };
         reader.end()?;
         match set.version() == version {
-            true => Ok(set),
+            true => Ok(set.in_incarnation(incarnation)),
             false => {
                 Err(CodecError::NotCanonical("a record uses a newer format version than it needs"))
             }
@@ -260,6 +267,32 @@ pub(super) fn room_for<T>(count: usize) -> Vec<T> {
     Vec::with_capacity(count.min(1_024))
 }
 
+/// A sibling without its bytes. The methods are those of [`Payload`].
+#[derive(Clone, Copy)]
+pub(super) struct Outline {
+    pub stamp: Stamp,
+    pub expires_ms: Option<u64>,
+    flags: u8,
+}
+
+impl Outline {
+    pub fn has_value(self) -> bool {
+        self.flags & (FLAG_VALUE | FLAG_MEMBER) != 0
+    }
+
+    pub fn is_part(self) -> bool {
+        self.flags & (FLAG_FIELD | FLAG_MEMBER) != 0
+    }
+
+    pub fn is_text(self) -> bool {
+        !self.is_part() && self.flags & FLAG_LIFE == 0
+    }
+
+    pub fn tells_life(self) -> bool {
+        !self.is_part() && self.flags & FLAG_KEPT == 0
+    }
+}
+
 /// Reads canonical forms from the front of a slice.
 pub(super) struct Reader<'a> {
     rest: &'a [u8],
@@ -300,6 +333,42 @@ impl<'a> Reader<'a> {
             found if found == known => Ok(()),
             found => Err(CodecError::UnknownVersion { what, found, known }),
         }
+    }
+
+    /// The incarnation of a set, and the version of what follows: 1 to 3.
+    pub(super) fn set_header(&mut self) -> Result<(u64, u8), CodecError> {
+        match self.byte("set")? {
+            version @ SET_VERSION..=TABLE_VERSION => Ok((0, version)),
+            ENVELOPE_VERSION => {
+                match (self.byte("an envelope")?, self.number("an incarnation")?, self.byte("set")?)
+                {
+                    (
+                        FIELD_INCARNATION,
+                        incarnation @ 1..,
+                        version @ SET_VERSION..=TABLE_VERSION,
+                    ) => Ok((incarnation, version)),
+                    _ => Err(CodecError::NotCanonical("an envelope is invalid")),
+                }
+            }
+            found => {
+                Err(CodecError::UnknownVersion { what: "set", found, known: ENVELOPE_VERSION })
+            }
+        }
+    }
+
+    /// Passes over a sibling without copying or checking it.
+    #[inline]
+    pub(super) fn outline(&mut self) -> Result<Outline, CodecError> {
+        let (stamp, flags) = (Stamp(self.fixed("a stamp")?), self.byte("a sibling's flags")?);
+        let expires_ms =
+            (flags & FLAG_EXPIRES != 0).then(|| self.number("an expiry")).transpose()?;
+        for text in [FLAG_CONTENT_TYPE | FLAG_FIELD, FLAG_VALUE | FLAG_MEMBER] {
+            if flags & text != 0 {
+                let length = self.count("a value", 1)?;
+                self.take(length, "a value")?;
+            }
+        }
+        Ok(Outline { stamp, expires_ms, flags })
     }
 
     /// Fails unless everything was read.
@@ -348,7 +417,7 @@ impl<'a> Reader<'a> {
         Ok(Actor { tag: self.fixed("an actor")?, serial: self.number("an actor's serial")? })
     }
 
-    fn dot(&mut self) -> Result<Dot, CodecError> {
+    pub(super) fn dot(&mut self) -> Result<Dot, CodecError> {
         Ok(Dot { actor: self.actor()?, count: self.number("a count")? })
     }
 

@@ -122,7 +122,7 @@ impl SiblingSet {
 
     /// Whether it holds increments, fields or members that a write does not cover.
     fn leaves_parts(&self, covered: &Context) -> bool {
-        let parts = self.siblings().iter().filter(|(_, one)| one.payload.part().is_some());
+        let parts = self.siblings().iter().filter(|(_, one)| one.is_part());
         parts.map(|(dot, _)| dot).any(|dot| !covered.covers(dot))
             || self.counts().runs().any(|run| !covered.missing(run.first, run.last).is_empty())
     }

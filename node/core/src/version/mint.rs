@@ -129,6 +129,7 @@ impl Minter {
         let mut siblings = siblings.into_iter().peekable();
         if siblings.peek().is_none() && counts.is_empty() {
             let delta = SiblingSet::from_parts(covered, SortedMap::new()).expect("nothing is held");
+            let delta = delta.in_incarnation(set.incarnation());
             set.merge_in(&delta);
             let dot = Actor { tag: self.tag, serial: 0 }.dot(0);
             let record = Record { set, counting: noted };
@@ -145,7 +146,7 @@ impl Minter {
         counts.runs().for_each(|run| covered.insert_run(run.first, run.last));
         let delta =
             SiblingSet::from_parts(covered, siblings).and_then(|set| set.with_counts(counts));
-        let delta = delta.expect("every dot was inserted");
+        let delta = delta.expect("every dot was inserted").in_incarnation(set.incarnation());
         set.merge_in(&delta);
         Ok(Minted { dot, record: Record { set, counting: Some(actor) }, delta, equals: Vec::new() })
     }
@@ -160,6 +161,8 @@ impl Minter {
         record: Option<Record>,
         incoming: &SiblingSet,
     ) -> Result<(Record, bool), ContextRefused> {
+        // Its actor goes with a record that is replaced, or counts would be used again.
+        let record = record.filter(|record| record.set.incarnation() >= incoming.incarnation());
         self.judge(record.as_ref(), incoming.context())?;
         let mut record = record.unwrap_or_default();
         let changed = record.set.merge_in(incoming);

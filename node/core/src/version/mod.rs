@@ -12,7 +12,8 @@
 //! [`lww`] is the reading rule of last-write-wins buckets, [`equal`] how a repeated write leaves no shadow. [`codec`] and
 //! [`table`] lay sets out as bytes, [`record`] is what a replica stores, [`mint`] makes new dots (those of increments on
 //! `lanes`) and judges incoming contexts, [`token`] carries a context through a client, [`shape`] is a set without its
-//! values, [`prune`] drops what a context need not say any more.
+//! values, [`prune`] drops what a context need not say any more, [`expiry`] frees expired values, and [`summary`]
+//! tells whether a record counts as a key.
 //!
 //! Redis commands: [`step`] says what one does, [`redis_value`] what a key shows, and [`redis_commands`] runs the one on the other, with
 //! the [`number`]s of Redis. [`collection`] is a hash or a set as one value.
@@ -26,6 +27,7 @@ pub mod collection;
 pub mod counter;
 pub mod dot;
 pub mod equal;
+pub mod expiry;
 pub mod hybrid_clock;
 mod lanes;
 pub mod lww;
@@ -40,6 +42,7 @@ pub mod shape;
 pub mod sibling;
 mod sorted;
 pub mod step;
+pub mod summary;
 pub mod table;
 pub mod token;
 pub mod version_vector;
@@ -60,6 +63,7 @@ pub use shape::Shape;
 pub use sibling::{Life, Payload, Sibling};
 pub use sorted::SortedMap;
 pub use step::{Only, Step, Told, Until, What, Wrong};
+pub use summary::{Summary, Visible};
 pub use token::{Token, TokenError, TokenKey};
 pub use version_vector::Context;
 pub use view::{Etag, Group, View, Vtag};

@@ -80,6 +80,11 @@ impl Record {
         }
     }
 
+    /// The incarnation of the set in a stored record; none if these are not the first bytes of one.
+    pub fn incarnation(record: &[u8]) -> Option<u64> {
+        Some(Reader::new(Self::set_bytes(record)?).set_header().ok()?.0)
+    }
+
     /// Whether an encoded set knows of no write.
     pub fn is_empty_set(set: &[u8]) -> bool {
         set.len() <= EMPTY_SET_BYTES

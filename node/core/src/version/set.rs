@@ -7,6 +7,8 @@
 //!
 //! Increments are held beside the siblings and merged by the same rule ([`super::counter`]).
 //!
+//! A set belongs to one incarnation of its bucket ([`crate::ring::clear`]), and replaces any set of an earlier one.
+//!
 //! Invariant: the context covers the dot of every sibling and of every increment. It holds by construction; the decoder
 //! refuses bytes that break it.
 
@@ -22,25 +24,36 @@ pub struct SiblingSet {
     context: Context,
     siblings: SortedMap<Dot, Sibling>,
     counts: Counts,
+    incarnation: u64,
 }
 
 impl SiblingSet {
     /// The set of a key that was never written.
     pub const fn new() -> Self {
-        Self { context: Context::new(), siblings: SortedMap::new(), counts: Counts::new() }
+        Self {
+            context: Context::new(),
+            siblings: SortedMap::new(),
+            counts: Counts::new(),
+            incarnation: 0,
+        }
     }
 
     /// What one write adds: the context its client had seen plus the new dot, and one sibling. This
     /// is what travels to the replicas; each merges it.
     pub fn delta(mut seen: Context, dot: Dot, sibling: Sibling) -> Self {
         seen.insert(dot);
-        Self { context: seen, siblings: vec![(dot, sibling)].into(), counts: Counts::new() }
+        Self {
+            context: seen,
+            siblings: vec![(dot, sibling)].into(),
+            counts: Counts::new(),
+            incarnation: 0,
+        }
     }
 
     /// The set with these parts, or `None` if a sibling's dot is not covered by the context.
     pub fn from_parts(context: Context, siblings: SortedMap<Dot, Sibling>) -> Option<Self> {
         let sound = siblings.keys().all(|dot| dot.count > 0 && context.covers(dot));
-        sound.then_some(Self { context, siblings, counts: Counts::new() })
+        sound.then_some(Self { context, siblings, counts: Counts::new(), incarnation: 0 })
     }
 
     /// This set, which had no increments, with these, or `None` if one of them is not covered by the context.
@@ -50,6 +63,21 @@ impl SiblingSet {
         };
         let sound = counts.runs().all(covered);
         sound.then_some(Self { counts, ..self })
+    }
+
+    /// The same content in another incarnation of its bucket.
+    #[must_use]
+    pub fn in_incarnation(self, incarnation: u64) -> Self {
+        Self { incarnation, ..self }
+    }
+
+    /// The epoch of the last clear of its bucket before it was written; 0 if there was none.
+    pub fn incarnation(&self) -> u64 {
+        self.incarnation
+    }
+
+    pub(super) fn siblings_mut(&mut self) -> impl Iterator<Item = &mut Sibling> {
+        self.siblings.values_mut()
     }
 
     /// Every dot this set has heard of.
@@ -74,7 +102,7 @@ impl SiblingSet {
 
     /// Whether it holds increments, fields or members: what no later write takes the place of as a whole.
     pub fn has_parts(&self) -> bool {
-        !self.counts.is_empty() || self.siblings.values().any(|one| one.payload.part().is_some())
+        !self.counts.is_empty() || self.siblings.values().any(Sibling::is_part)
     }
 
     /// Whether nothing was ever written here. A set of tombstones is not empty.
@@ -104,6 +132,13 @@ impl SiblingSet {
 
     /// Merges `other` into this set; says whether anything changed.
     pub fn merge_in(&mut self, other: &SiblingSet) -> bool {
+        if self.incarnation != other.incarnation {
+            let newer = other.incarnation > self.incarnation;
+            if newer {
+                self.clone_from(other);
+            }
+            return newer;
+        }
         let mut changed = self.merge_counts(other);
         self.siblings.retain(|dot| {
             let keep = !other.context.covers(dot) || other.siblings.contains_key(dot);
@@ -111,9 +146,10 @@ impl SiblingSet {
             keep
         });
         for (dot, sibling) in &other.siblings {
-            // One dot names one write, so both sides hold the same sibling. Should corruption
-            // make them differ, the greater one is kept everywhere and replicas still agree.
-            if let Some(mine) = self.siblings.get_mut(dot).filter(|mine| **mine < *sibling) {
+            // One dot names one write, but one side may have freed its value. Should corruption
+            // make them differ otherwise, the greater one is kept everywhere and replicas still agree.
+            let loses = |mine: &Sibling| (mine.has_value(), mine) < (sibling.has_value(), sibling);
+            if let Some(mine) = self.siblings.get_mut(dot).filter(|mine| loses(mine)) {
                 mine.clone_from(sibling);
                 changed = true;
             }

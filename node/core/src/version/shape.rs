@@ -45,7 +45,7 @@ impl SiblingSet {
             counts.add(Run { of: &Counter { field, down: run.of.down }, ..run });
         }
         let set = set.and_then(|set| set.with_counts(counts));
-        Shape(set.expect("the dots are those of a set"))
+        Shape(set.expect("the dots are those of a set").in_incarnation(self.incarnation()))
     }
 }
 
@@ -111,9 +111,9 @@ impl Shape {
 
     /// The set of this shape, with the values that `sets` hold under its dots. `None` where one is missing.
     pub fn filled(&self, sets: &[SiblingSet]) -> Option<SiblingSet> {
-        let dots = self.0.siblings().keys();
-        let found = dots.map(|dot| {
-            let sibling = sets.iter().find_map(|set| set.siblings().get(dot))?;
+        let found = self.0.siblings().iter().map(|(dot, mark)| {
+            let mut held = sets.iter().filter_map(|set| set.siblings().get(dot));
+            let sibling = held.find(|sibling| sibling.has_value() == mark.has_value())?;
             Some((*dot, sibling.clone()))
         });
         let mut counts = Counts::new();
@@ -129,6 +129,7 @@ impl Shape {
             }
         }
         SiblingSet::from_parts(self.0.context().clone(), found.collect::<Option<_>>()?)?
+            .in_incarnation(self.0.incarnation())
             .with_counts(counts)
     }
 

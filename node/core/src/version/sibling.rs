@@ -109,6 +109,19 @@ impl Payload {
 }
 
 impl Sibling {
+    /// What remains of a field or member whose bytes were freed ([`super::expiry`]). No write has this stamp.
+    pub(super) const FREED_PART: Self =
+        Self { stamp: Stamp(0), expires_ms: None, payload: Payload::Void };
+
+    /// Whether it is a field or a member, or was one before it was freed.
+    pub fn is_part(&self) -> bool {
+        self.payload.part().is_some() || *self == Self::FREED_PART
+    }
+
+    pub fn has_value(&self) -> bool {
+        self.payload.value().is_some()
+    }
+
     /// A value that does not expire and has no content type.
     pub fn value(stamp: Stamp, bytes: impl Into<Bytes>) -> Self {
         let payload = Payload::Value { bytes: bytes.into(), content_type: None };

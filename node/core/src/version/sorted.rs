@@ -45,6 +45,10 @@ impl<K: Ord, V> SortedMap<K, V> {
         self.0.iter().map(|(_, value)| value)
     }
 
+    pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+        self.0.iter_mut().map(|(_, value)| value)
+    }
+
     pub(super) fn range(&self, keys: RangeInclusive<K>) -> &[(K, V)] {
         let rest = &self.0[self.0.partition_point(|(key, _)| key < keys.start())..];
         &rest[..rest.partition_point(|(key, _)| key <= keys.end())]

@@ -25,6 +25,8 @@ pub struct ReclaimMetrics {
     pub waiting: AtomicU64,
     /// Batches that were aborted by a new document, a restart or a lost SSTable.
     pub void: AtomicU64,
+    /// Expired keys whose values this node freed by itself.
+    pub freed: AtomicU64,
     held: Mutex<BTreeMap<NodeId, Hold>>,
 }
 

@@ -62,11 +62,7 @@ impl Eraser<'_> {
     ) -> Erased {
         let Some(place) = Place::of(self.views.load(), partition) else { return Erased::Void };
         let own = self.owners.replica.generation().now();
-        let from = match batch.batch().due(
-            (own, place.formed.ring.epoch()),
-            &place.owners,
-            &place.reports(),
-        ) {
+        let from = match batch.batch().due((own, place.epoch()), &place.owners, &place.reports()) {
             Due::Void => return Erased::Void,
             _ if self.planted.is(Bug::EraseEarly) => own,
             // Otherwise the records would be read each round, only for an owner to refuse.

@@ -5,10 +5,11 @@
 //! `backlog` for three generations, until `erase` has the owners erase them. Replicas that differ are made equal on the way,
 //! so reclaim does not depend on anti-entropy.
 //!
-//! While a member is down, the generation cannot advance, so dead records are only counted.
+//! While a member is down, the generation cannot advance, so dead records are only counted, and `expired` frees their values.
 
 mod backlog;
 mod erase;
+mod expired;
 mod owners;
 mod scan;
 
@@ -17,7 +18,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join;
+use futures_util::future::join3;
 
 use crate::peer::Peers;
 use crate::planted::Planted;
@@ -25,6 +26,7 @@ use crate::replica::{Holder, Replica, Views};
 use backlog::Backlog;
 pub use backlog::ReclaimMetrics;
 use erase::Eraser;
+use expired::Freer;
 use owners::Owners;
 use scan::Scanner;
 
@@ -39,6 +41,8 @@ pub struct Reclaiming {
     /// Connections of the worker that runs this.
     pub peers: Rc<Peers>,
     pub metrics: Arc<ReclaimMetrics>,
+    /// The least that a generation lasts.
+    pub generation: Duration,
     /// Tombstones younger than this stay.
     pub min_age: Duration,
     /// From the start of one pass to that of the next.
@@ -52,7 +56,18 @@ pub struct Reclaiming {
 impl Reclaiming {
     /// Runs until the node stops.
     pub async fn run(self) {
-        let Self { replica, holder, views, peers, metrics, min_age, pause, rate, planted } = self;
+        let Self {
+            replica,
+            holder,
+            views,
+            peers,
+            metrics,
+            generation,
+            min_age,
+            pause,
+            rate,
+            planted,
+        } = self;
         if rate == 0 {
             return;
         }
@@ -61,6 +76,7 @@ impl Reclaiming {
         let (views, metrics) = (&*views, &*metrics);
         let scanner = Scanner { owners, views, backlog, metrics, min_age, pause, rate };
         let eraser = Eraser { owners, views, backlog, metrics, planted };
-        join(scanner.run(), eraser.run()).await;
+        let freer = Freer { replica: &owners.replica, views, metrics, generation, pause, rate };
+        join3(scanner.run(), eraser.run(), freer.run()).await;
     }
 }

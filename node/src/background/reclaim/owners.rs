@@ -57,10 +57,22 @@ impl Place {
         })
     }
 
+    /// The epoch that confirmations name. Clears change neither members nor owners, and so do not count.
+    pub fn epoch(&self) -> u64 {
+        self.formed.ring.document().base_epoch()
+    }
+
     /// What each member of the document has reported.
     pub fn reports(&self) -> BTreeMap<NodeId, Option<Report>> {
         let members = self.formed.ring.document().members.keys();
-        members.map(|id| (*id, self.view.members.get(id).map(|member| member.report))).collect()
+        let alike = self.epoch()..=self.formed.ring.epoch();
+        let rebased = |report: Report| match alike.contains(&report.document) {
+            true => Report { document: *alike.start(), ..report },
+            false => report,
+        };
+        members
+            .map(|id| (*id, self.view.members.get(id).map(|member| rebased(member.report))))
+            .collect()
     }
 
     /// The ring hash of an item's key.
@@ -116,7 +128,7 @@ impl Owners {
 
     /// Has all owners confirm; none if one of them does not take part.
     pub async fn confirm(&self, place: &Place, items: Vec<Item>) -> Option<Batch> {
-        let document = place.formed.ring.epoch();
+        let document = place.epoch();
         let mut batch = Batch::new(document, items);
         let mut differ = Vec::new();
         for owner in place.owners.clone() {
@@ -151,6 +163,9 @@ impl Owners {
             let Some(set) = set else { return };
             merged.merge_in(&set);
             found.push((*owner, set));
+        }
+        if found.iter().any(|(_, set)| set.differs_by_freeing(&merged)) {
+            merged.free_expired(self.replica.expiry_cutoff_ms());
         }
         for (owner, _) in found.into_iter().filter(|(_, set)| *set != merged) {
             if owner == place.view.me {

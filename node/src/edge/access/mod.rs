@@ -182,9 +182,8 @@ impl Access {
         &self,
         headers: &HeaderMap,
         remote: &Remote,
-        bucket: &[u8],
+        wish: Wish<'_>,
     ) -> Result<Arc<Known>, Refusal> {
-        let wish = Wish::settings(bucket);
         if self.is_open() {
             self.guard(headers, remote, wish)
         } else {

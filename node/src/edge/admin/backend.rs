@@ -38,8 +38,8 @@ pub trait AdminBackend {
     fn startupz(&self) -> Probe;
     /// Everything that is counted.
     fn figures(&self) -> Metrics;
-    /// The cluster as this node sees it.
-    fn status(&self) -> LocalBoxFuture<'_, Answered<Status>>;
+    /// The cluster as this node sees it. With `usage`, the other members are asked what they hold.
+    fn status(&self, usage: bool) -> LocalBoxFuture<'_, Answered<Status>>;
     /// The newest document, its token secret included; the port takes that out where the caller
     /// may not see it.
     fn document(&self) -> Answered<DocumentAnswer>;
@@ -109,6 +109,12 @@ pub struct Metrics {
     pub reclaim: ReclaimLoad,
     /// Batches of reclaim that came to nothing.
     pub reclaim_void: u64,
+    /// Expired keys whose values were freed while reclaim was blocked.
+    pub reclaim_freed: u64,
+    /// What this node holds of each bucket; nothing while it is counting.
+    pub usage: kvasir_core::usage::PartitionUsage,
+    /// Records of cleared buckets that are still to be erased.
+    pub cleared_records: u64,
     /// What the coordinators counted.
     pub coordination: Arc<coordinator::Metrics>,
     /// Stamps heard that were too far ahead of this node's clock to be followed.

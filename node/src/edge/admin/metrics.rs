@@ -5,6 +5,7 @@
 //! Rules: base units, `_total` on counters, small label sets, never a key, value or client address.
 
 mod access;
+mod buckets;
 mod clients;
 mod operations;
 mod tls;
@@ -54,6 +55,7 @@ fn gather(figures: &Metrics) -> Vec<MetricFamily> {
     page.moves(&figures.moves);
     page.operations(&figures.operations);
     page.reclaim(figures);
+    page.buckets(figures);
     page.coordination(&figures.coordination);
     page.store(&figures.store);
     page.0
@@ -430,6 +432,8 @@ impl Page {
             self.gauge(&format!("reclaim_{name}"), help, value as f64);
         }
         self.counter("reclaim_erased_total", "Tombstones erased on this node.", reclaim.erased);
+        let help = "Expired keys whose values this node freed while reclaim was blocked.";
+        self.counter("reclaim_freed_total", help, figures.reclaim_freed);
         let help = "Entries of retired writers pruned from causal contexts on this node.";
         self.counter("reclaim_folded_rows_total", help, reclaim.folded_rows);
         let help = "Tombstone batches whose reclaim was aborted and will be retried.";

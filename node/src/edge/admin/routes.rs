@@ -27,7 +27,7 @@ use tokio::time::timeout;
 use super::backend::AdminBackend;
 use super::metrics;
 use crate::edge::access::refusal::Refusal;
-use crate::edge::access::{Access, Wish};
+use crate::edge::access::{Access, Wish, shown};
 use crate::edge::http::Answer;
 use crate::edge::http::body::{self, Budget};
 use crate::edge::http::content::Content;
@@ -84,7 +84,7 @@ impl<B: AdminBackend> Admin<B> {
             Err(refused) => return refusal(&refused.problem(), &path),
         };
         let answered = match route.built {
-            true => self.call(route, &head, body, may_see_secrets).await,
+            true => self.call(route, (&head, remote), body, may_see_secrets).await,
             false => Err(unsupported("this route")),
         };
         let answer = answered.unwrap_or_else(|problem| refusal(&problem, &path));
@@ -122,7 +122,7 @@ impl<B: AdminBackend> Admin<B> {
     async fn call<R>(
         &self,
         route: &Route,
-        head: &Parts,
+        (head, remote): (&Parts, &Remote),
         body: R,
         may_see_secrets: bool,
     ) -> Answered<Answer>
@@ -136,6 +136,13 @@ impl<B: AdminBackend> Admin<B> {
             (_, routes::LIVEZ) => Ok(probe(&backend.livez(), flag("verbose")?)),
             (_, routes::READYZ) => Ok(probe(&backend.readyz(), flag("verbose")?)),
             (_, routes::STARTUPZ) => Ok(probe(&backend.startupz(), flag("verbose")?)),
+            (_, routes::STATUS) => Ok(json(&patient(backend.status(flag("usage")?)).await?)),
+            (_, routes::METRICS) => {
+                no_query(head.uri.query())?;
+                metrics_page(backend.as_ref(), |bucket| {
+                    self.access.shows(shown(&head.headers), remote, bucket)
+                })
+            }
             (_, routes::OPERATIONS) => {
                 let dry_run = flag("dryRun")?;
                 let request: OperationRequest = self.read(body, &head.headers).await?;
@@ -162,8 +169,6 @@ impl<B: AdminBackend> Admin<B> {
     {
         let backend = &self.backend;
         match (route.method, route.path) {
-            (_, routes::METRICS) => metrics_page(backend.as_ref()),
-            (_, routes::STATUS) => Ok(json(&patient(backend.status()).await?)),
             ("GET", routes::DOCUMENT) => {
                 let mut answer = backend.document()?;
                 if !may_see_secrets && let Some(secret) = answer.document.get_mut("tokenSecret") {
@@ -386,8 +391,12 @@ fn probe(probe: &Probe, verbose: bool) -> Answer {
     answer
 }
 
-fn metrics_page(backend: &impl AdminBackend) -> Answered<Answer> {
-    let page = metrics::page(&backend.figures()).map_err(|error| {
+/// The page is public, but the names of buckets are not.
+fn metrics_page(backend: &impl AdminBackend, shows: impl Fn(&[u8]) -> bool) -> Answered<Answer> {
+    const BUCKETS_MAX: usize = 100;
+    let mut metrics = backend.figures();
+    metrics.usage.name_only(BUCKETS_MAX, shows);
+    let page = metrics::page(&metrics).map_err(|error| {
         Box::new(Problem::new(code::INTERNAL, format!("cannot encode the metrics: {error}")))
     })?;
     Ok(content(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", page.into_bytes()))

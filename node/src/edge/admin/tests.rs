@@ -94,7 +94,7 @@ impl AdminBackend for Fixed {
         figures()
     }
 
-    fn status(&self) -> LocalBoxFuture<'_, Answered<Status>> {
+    fn status(&self, _: bool) -> LocalBoxFuture<'_, Answered<Status>> {
         let levels = (Level::Quorum, Level::Quorum);
         let partitions = PartitionHealth::default();
         let status = Status {
@@ -492,6 +492,12 @@ fn figures() -> Metrics {
             rebuilt: [3, 2, 1],
             ..OperationMetrics::default()
         },
+        reclaim_freed: 0,
+        usage: kvasir_core::usage::PartitionUsage {
+            unnamed: Some(Default::default()),
+            ..Default::default()
+        },
+        cleared_records: 0,
         reclaim_void: 0,
         coordination: Arc::default(),
         stamps_ahead: 0,

@@ -22,12 +22,14 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Request};
 use kvasir_core::access::Rights;
 use kvasir_core::ring::BucketName;
+use kvasir_core::usage::Selection;
 use kvasir_core::version::Life;
 use tokio::time::Instant;
 
 use super::batch::{self, Terms};
 use super::body::{self, Budget};
 use super::buckets::{self, Buckets};
+use super::clear;
 use super::content::{Answer, json, json_text};
 use super::cors;
 use super::get::{self, Wishes};
@@ -165,11 +167,12 @@ impl<C: Coordinator + 'static> Api<C> {
                 let shows = |bucket: &[u8]| self.access.shows(shown(&head.headers), remote, bucket);
                 (Operation::Bucket, buckets::list(&head, &*self.buckets, shows))
             }
+            Ok(Route::Usage) => (Operation::Bucket, Box::pin(self.usage(&head, remote)).await),
+            Ok(Route::Clear(bucket)) => {
+                (Operation::Bucket, Box::pin(self.clear(&head, &bucket, remote)).await)
+            }
             Ok(Route::Bucket { bucket, change: false }) => {
-                let wish = Wish { rights: Rights::READ, ..Wish::settings(bucket.as_bytes()) };
-                let may = self.access.may(shown(&head.headers), remote, wish);
-                let get = || buckets::get(&head, bucket.clone(), &*self.buckets);
-                (Operation::Bucket, may.map_err(Problem::from).and_then(|()| get()))
+                (Operation::Bucket, self.settings(&head, bucket, remote))
             }
             Ok(Route::Bucket { bucket, change: true }) => {
                 (Operation::Bucket, Box::pin(self.set(head, body, bucket, remote)).await)
@@ -197,6 +200,44 @@ impl<C: Coordinator + 'static> Api<C> {
         answer
     }
 
+    fn settings(
+        &self,
+        head: &Parts,
+        bucket: BucketName,
+        remote: &Remote,
+    ) -> Result<Answer, Problem> {
+        let wish = Wish { rights: Rights::READ, ..Wish::settings(bucket.as_bytes()) };
+        self.access.may(shown(&head.headers), remote, wish)?;
+        buckets::get(head, bucket, &*self.buckets)
+    }
+
+    async fn usage(&self, head: &Parts, remote: &Remote) -> Result<Answer, Problem> {
+        let deadline = Instant::now() + buckets::timeout(head, &self.limits)?;
+        self.gate.may_tell()?;
+        let _permit = self.gate.enter(BATCH)?;
+        let usage = self.coordinator.usage(Selection::AllBuckets, deadline).await;
+        let usage = usage.map_err(|error| write::problem(&error, false))?;
+        Ok(buckets::usage(usage, |bucket| self.access.shows(shown(&head.headers), remote, bucket)))
+    }
+
+    async fn clear(
+        &self,
+        head: &Parts,
+        bucket: &BucketName,
+        remote: &Remote,
+    ) -> Result<Answer, Problem> {
+        let (route, rights) = ("/v1/buckets/{bucket}/clear", Rights::ADMIN | Rights::WRITE);
+        let wish = Wish { route, bucket: bucket.as_bytes(), rights };
+        let known = self.access.may_set(&head.headers, remote, wish)?;
+        self.buckets.admit(wish.bucket, None).map_err(|error| buckets::problem(&error))?;
+        let _permit = self.gate.enter(BATCH)?;
+        let answer =
+            clear::post(head, bucket, (&*self.coordinator, &*self.buckets), &self.limits).await;
+        let status = answer.as_ref().map_or_else(|refused| refused.code().status(), Answer::status);
+        self.access.changed(&known, remote, wish, status.as_u16());
+        answer
+    }
+
     async fn set<B>(
         &self,
         head: Parts,
@@ -209,7 +250,7 @@ impl<C: Coordinator + 'static> Api<C> {
         B::Error: std::fmt::Display,
     {
         let name = bucket.clone();
-        let known = self.access.may_set(&head.headers, remote, name.as_bytes())?;
+        let known = self.access.may_set(&head.headers, remote, Wish::settings(name.as_bytes()))?;
         let bounds = (&self.limits, &self.budget);
         let answer = buckets::put((head, body), bucket, &*self.buckets, bounds).await;
         let status = answer.as_ref().map_or_else(|refused| refused.code().status(), Answer::status);

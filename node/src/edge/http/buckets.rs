@@ -15,6 +15,7 @@ use hyper::header::{HeaderValue, WWW_AUTHENTICATE};
 use hyper::http::request::Parts;
 use kvasir_core::admin_api::{BucketAnswer, BucketList};
 use kvasir_core::ring::{BucketName, BucketRefused, RestoreLock, RestoreRefused, SettingsChange};
+use kvasir_core::usage::ClusterUsage;
 
 use super::body::{self, Budget};
 use super::content::Answer;
@@ -47,6 +48,9 @@ pub trait Buckets {
         bucket: BucketName,
         change: SettingsChange,
     ) -> LocalBoxFuture<'_, Result<BucketAnswer, SettingsError>>;
+
+    /// Records a clear of the bucket in the cluster document, and returns the epoch.
+    fn clear(&self, bucket: BucketName) -> LocalBoxFuture<'_, Result<u64, SettingsError>>;
 
     /// Whether the restore locks let a request use a bucket. `holder` is the lock that the request claims to hold.
     ///
@@ -113,12 +117,22 @@ pub(super) fn list(
     let before = (all.buckets.len(), all.restores.0.len());
     all.buckets.retain(|bucket, _| shows(bucket.as_bytes()));
     all.restores.0.retain(|_, lock| lock.scope().all(&shows));
-    let mut answer = json(&all);
-    if before != (all.buckets.len(), all.restores.0.len()) {
+    Ok(filtered(json(&all), before != (all.buckets.len(), all.restores.0.len())))
+}
+
+/// Answers `GET /v1/usage` with the buckets that the caller is shown.
+pub(super) fn usage(mut usage: ClusterUsage, shows: impl Fn(&[u8]) -> bool) -> Answer {
+    let before = usage.buckets.len();
+    usage.buckets.retain(|bucket, _| shows(bucket.as_bytes()));
+    filtered(json(&usage), usage.buckets.len() < before)
+}
+
+fn filtered(mut answer: Answer, hides_some: bool) -> Answer {
+    if hides_some {
         // RFC 9110, 11.6.1: credentials might change the answer. The command line sends its token only when asked.
         answer.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
     }
-    Ok(answer)
+    answer
 }
 
 /// Answers a read of one bucket's settings.
@@ -179,8 +193,15 @@ fn no_query(head: &Parts) -> Result<(), Problem> {
 
 /// How long a change is waited for: the only parameter that it takes.
 pub(super) fn timeout(head: &Parts, limits: &HttpLimits) -> Result<Duration, Problem> {
+    timeout_in(head.uri.query().unwrap_or_default().split('&'), limits)
+}
+
+pub(super) fn timeout_in<'a>(
+    pairs: impl Iterator<Item = &'a str>,
+    limits: &HttpLimits,
+) -> Result<Duration, Problem> {
     let mut given = None;
-    for pair in head.uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
+    for pair in pairs.filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         if name != "timeout" {
             let shown: String = name.chars().take(64).collect();

@@ -17,6 +17,7 @@ pub mod api;
 pub mod batch;
 pub mod body;
 pub mod buckets;
+pub mod clear;
 pub mod connection;
 pub mod connection_migration;
 pub mod content;

@@ -39,6 +39,10 @@ pub enum Route {
     Batch,
     /// The restore lock of this id.
     Restore(u64),
+    /// Keys and bytes of all buckets.
+    Usage,
+    /// Empty this bucket.
+    Clear(BucketName),
     /// The settings of all buckets.
     Buckets,
     /// The settings of one bucket.
@@ -84,6 +88,10 @@ pub fn route(method: &Method, path: &str) -> Result<Route, Problem> {
             Method::GET | Method::HEAD => Ok(Route::Description),
             _ => Err(method_not_allowed(method, "GET, HEAD")),
         },
+        "usage" if rest == "usage" => match *method {
+            Method::GET | Method::HEAD => Ok(Route::Usage),
+            _ => Err(method_not_allowed(method, "GET, HEAD")),
+        },
         "restores" => {
             let id = rest
                 .strip_prefix("restores/")
@@ -101,14 +109,15 @@ pub fn route(method: &Method, path: &str) -> Result<Route, Problem> {
 
 /// `rest` is empty or begins with a slash. Names hold no plain slash, so that routes below a bucket stay free.
 fn bucket_route(method: &Method, rest: &str) -> Result<Route, Problem> {
-    let name = rest.trim_start_matches('/');
     if rest.len() <= 1 {
         return match method.as_str() {
             "GET" | "HEAD" => Ok(Route::Buckets),
             _ => Err(method_not_allowed(method, "GET, HEAD")),
         };
     }
-    if name.contains('/') || name.len() + 1 != rest.len() {
+    let (name, clear) =
+        rest[1..].strip_suffix("/clear").map_or((&rest[1..], false), |name| (name, true));
+    if name.contains('/') {
         return Err(unknown_route());
     }
     let name = decode(name, "bucket")?;
@@ -117,6 +126,8 @@ fn bucket_route(method: &Method, rest: &str) -> Result<Route, Problem> {
         Problem::new(Code::BadBucket, detail)
     })?;
     match method.as_str() {
+        "POST" if clear => Ok(Route::Clear(bucket)),
+        _ if clear => Err(method_not_allowed(method, "POST")),
         "GET" | "HEAD" => Ok(Route::Bucket { bucket, change: false }),
         "PUT" => Ok(Route::Bucket { bucket, change: true }),
         _ => Err(method_not_allowed(method, "GET, HEAD, PUT")),

@@ -114,6 +114,11 @@ impl Caller {
         })
     }
 
+    /// Unlike a refusal by [`Self::may`], a no is neither counted nor logged.
+    pub fn may_read(&self, access: &Access, database: u8) -> bool {
+        access.shows(self.shown.as_deref(), &self.remote, &bucket(database))
+    }
+
     /// `ACL WHOAMI`.
     pub fn name(&self, access: &Access) -> Answer {
         if access.is_open() {

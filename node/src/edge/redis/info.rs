@@ -48,8 +48,22 @@ pub fn hello(connection: u64, resp3: bool) -> Answer {
     ])
 }
 
+/// Whether the arguments of INFO ask for a section.
+pub fn is_wanted(section: &str, args: &[Bytes]) -> bool {
+    let names = [section, "all", "everything", "default"];
+    args.is_empty()
+        || args
+            .iter()
+            .any(|word| names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes())))
+}
+
 /// The answer to INFO, for these sections or all.
-pub fn info(about: &About, connections: u64, commands: u64, wanted: &[Bytes]) -> Answer {
+pub fn info(
+    about: &About,
+    (connections, commands): (u64, u64),
+    keyspace: String,
+    wanted: &[Bytes],
+) -> Answer {
     let seconds = about.started.elapsed().as_secs();
     let sections = [
         (
@@ -71,17 +85,9 @@ pub fn info(about: &About, connections: u64, commands: u64, wanted: &[Bytes]) ->
         ("Stats", format!("total_commands_processed:{commands}\r\n")),
         ("Replication", "role:master\r\nconnected_slaves:0\r\n".to_string()),
         ("Cluster", "cluster_enabled:0\r\n".to_string()),
-        ("Keyspace", String::new()),
+        ("Keyspace", keyspace),
     ];
-    let named = |name: &str| {
-        wanted.is_empty()
-            || wanted.iter().any(|word| {
-                let all: [&[u8]; 3] = [b"all", b"everything", b"default"];
-                word.eq_ignore_ascii_case(name.as_bytes())
-                    || all.iter().any(|all| word.eq_ignore_ascii_case(all))
-            })
-    };
-    let shown = sections.iter().filter(|(name, _)| named(name));
+    let shown = sections.iter().filter(|(name, _)| is_wanted(name, wanted));
     let text: Vec<String> = shown.map(|(name, text)| format!("# {name}\r\n{text}")).collect();
     Answer::text(text.join("\r\n"))
 }

@@ -1,25 +1,49 @@
-//! All keys of a database: SCAN, KEYS, DBSIZE and FLUSHDB, over the lists of the coordinator.
+//! All keys of a database: SCAN, KEYS, DBSIZE, INFO keyspace and FLUSHDB, over the lists and counts of the coordinator.
 //!
 //! The cursor of a client is the hash at which the next page begins, so it is good for ever and on every node.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use futures_util::StreamExt;
-use kvasir_core::merkle::Node;
+use kvasir_core::ring::BucketName;
+use kvasir_core::usage::Selection;
+use tokio::time::Instant;
 
 use super::codec::Answer;
 use super::command::integer;
 use super::glob::{beginning, fits};
 use super::keys::name;
-use super::run::Port;
-use crate::coordinator::batch::side_by_side;
-use crate::coordinator::{
-    Caller, Coordinator, DeleteRequest, ListPage, ListRequest, ListedKey, PAGE_KEYS_MAX,
-};
+use super::run::{Port, bucket};
+use crate::coordinator::{Coordinator, ListPage, ListRequest, ListedKey};
 use crate::edge::admission::{BATCH, ONE};
+use crate::edge::http::buckets::SettingsError;
+use crate::edge::http::clear::{self, ClearError, PAGE_KEYS};
 
 /// Most keys that KEYS names, and most bytes of them.
 const NAMED_MAX: usize = 100_000;
 const NAMED_MAX_BYTES: usize = 16 << 20;
+/// Many clients send INFO when they connect, so it does not wait long for other nodes.
+const INFO_TIMEOUT: Duration = Duration::from_millis(200);
+
+fn name_of(database: u8) -> BucketName {
+    BucketName::new(&bucket(database)).expect("the names of databases are valid")
+}
+
+impl From<ClearError> for Answer {
+    fn from(error: ClearError) -> Self {
+        match error {
+            ClearError::Keys(error) => error.into(),
+            ClearError::Document(SettingsError::Restore(why)) => {
+                Self::Error(format!("LOADING {why}"))
+            }
+            ClearError::Unconfirmed
+            | ClearError::Document(SettingsError::NoMajority { may_be_chosen: true }) => {
+                Self::Error(format!("UNKNOWN the database may have been flushed: {error}"))
+            }
+            ClearError::Document(_) => Self::Error(format!("TRYAGAIN nothing was stored: {error}")),
+        }
+    }
+}
 
 impl<C: Coordinator + 'static> Port<C> {
     async fn page(
@@ -29,20 +53,8 @@ impl<C: Coordinator + 'static> Port<C> {
         limit: usize,
     ) -> Result<ListPage, Answer> {
         let _permit = self.gate.enter(ONE)?;
-        let list = ListRequest {
-            caller: Caller::Nobody,
-            bucket: bucket.clone(),
-            part: Node::RING,
-            prefix: prefix.clone(),
-            cursor: None,
-            from_hash,
-            limit: limit.clamp(1, PAGE_KEYS_MAX),
-            values: false,
-            r: None,
-            sloppy: None,
-            deadline: self.deadline(),
-        };
-        Ok(self.coordinator.list(list).await?)
+        let list = ListRequest::keys(bucket.clone(), from_hash, limit, self.deadline());
+        Ok(self.coordinator.list(ListRequest { prefix: prefix.clone(), ..list }).await?)
     }
 
     /// SCAN: some keys, and where to go on.
@@ -82,13 +94,13 @@ impl<C: Coordinator + 'static> Port<C> {
         &self,
         database: u8,
         pattern: &[u8],
-        mut each: impl AsyncFnMut(Vec<Bytes>) -> Result<(), Answer>,
+        mut each: impl FnMut(Vec<Bytes>) -> Result<(), Answer>,
     ) -> Result<(), Answer> {
         let bucket = self.prepare(database).await?;
         let (mut from, prefix) = (0, beginning(pattern));
         loop {
-            let page = self.page(&bucket, (from, &prefix), 1_000).await?;
-            each(page.keys.into_iter().map(|listed| listed.key).collect()).await?;
+            let page = self.page(&bucket, (from, &prefix), PAGE_KEYS).await?;
+            each(page.keys.into_iter().map(|listed| listed.key).collect())?;
             match page.next_hash {
                 Some(next) => from = next,
                 None => return Ok(()),
@@ -99,7 +111,7 @@ impl<C: Coordinator + 'static> Port<C> {
     /// KEYS: all that fit a pattern, up to a bound.
     pub async fn keys(&self, database: u8, pattern: &Bytes) -> Result<Answer, Answer> {
         let (mut found, mut bytes) = (Vec::new(), 0);
-        self.all(database, pattern, async |keys| {
+        self.all(database, pattern, |keys| {
             for key in keys.into_iter().filter(|key| fits(pattern, key)) {
                 bytes += key.len();
                 found.push(Answer::Bytes(key));
@@ -113,10 +125,27 @@ impl<C: Coordinator + 'static> Port<C> {
         Ok(Answer::List(found))
     }
 
-    /// DBSIZE: counts them.
+    /// DBSIZE. A small database is listed, which is exact even while replicas differ.
     pub async fn size(&self, database: u8) -> Result<Answer, Answer> {
+        self.prepare(database).await?;
+        let counts = {
+            let _permit = self.gate.enter(ONE)?;
+            self.coordinator
+                .usage(
+                    Selection::Buckets(vec![name_of(database)]),
+                    Instant::now() + self.timeout / 4,
+                )
+                .await?
+        };
+        if let Some(usage) = counts
+            .buckets
+            .values()
+            .find(|usage| counts.complete && usage.records > PAGE_KEYS as u64)
+        {
+            return Ok(Answer::Number(usage.keys as i64));
+        }
         let mut count = 0;
-        self.all(database, b"*", async |keys| {
+        self.all(database, b"*", |keys| {
             count += keys.len() as i64;
             Ok(())
         })
@@ -124,29 +153,37 @@ impl<C: Coordinator + 'static> Port<C> {
         Ok(Answer::Number(count))
     }
 
-    /// FLUSHDB: deletes them. What is written meanwhile may stay.
+    /// The lines of INFO keyspace for these databases. INFO does not fail for want of them.
+    pub async fn keyspace(&self, databases: Vec<u8>) -> String {
+        let Some(Ok(_permit)) = databases.first().map(|_| self.gate.enter(ONE)) else {
+            return String::new();
+        };
+        let selection = Selection::Buckets(databases.iter().copied().map(name_of).collect());
+        let counts = self
+            .coordinator
+            .usage(selection, Instant::now() + INFO_TIMEOUT)
+            .await
+            .unwrap_or_default();
+        let line = |database| {
+            let usage = counts.buckets.get(&name_of(database)).filter(|usage| usage.keys > 0)?;
+            Some(format!(
+                "db{database}:keys={},expires={},avg_ttl=0\r\n",
+                usage.keys, usage.expiring
+            ))
+        };
+        databases.into_iter().filter_map(line).collect()
+    }
+
+    /// FLUSHDB. What is written meanwhile may stay.
     pub async fn flush(&self, database: u8) -> Result<Answer, Answer> {
-        let bucket = self.prepare(database).await?;
-        self.all(database, b"*", async |keys| {
+        self.prepare(database).await?;
+        let (node, mut from) = ((&*self.coordinator, &*self.buckets), None);
+        loop {
             let _permit = self.gate.enter(BATCH)?;
-            let mut gone = side_by_side(keys, |key| {
-                self.coordinator.delete(DeleteRequest {
-                    caller: Caller::Nobody,
-                    bucket: bucket.clone(),
-                    key,
-                    token: None,
-                    w: None,
-                    sloppy: None,
-                    durability: None,
-                    deadline: self.deadline(),
-                })
-            });
-            while let Some(deleted) = gone.next().await {
-                deleted?;
+            from = clear::step(node, &name_of(database), from, self.timeout).await?.next;
+            if from.is_none() {
+                return Ok(Answer::OK);
             }
-            Ok(())
-        })
-        .await?;
-        Ok(Answer::OK)
+        }
     }
 }

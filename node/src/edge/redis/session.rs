@@ -272,6 +272,18 @@ impl Session {
                 }
                 Answer::OK
             }
+            b"INFO" => {
+                let (stats, wanted) = (&port.stats, info::is_wanted("keyspace", &args[1..]));
+                let shown = |database: &u8| {
+                    wanted
+                        && port.is_made(*database)
+                        && self.caller.may_read(&port.access, *database)
+                };
+                let keyspace =
+                    port.keyspace((0..DATABASES.len() as u8).filter(shown).collect()).await;
+                let (now, ever) = (stats.connections.load(Relaxed), stats.commands.load(Relaxed));
+                info::info(&port.about, (now, ever), keyspace, &args[1..])
+            }
             _ => self.simple(port, args),
         }
     }
@@ -312,11 +324,6 @@ impl Session {
             }
             (b"ACL", _) => error(unsupported::why(&args[0])),
             (b"CLIENT", _) => self.client(args),
-            (b"INFO", _) => {
-                let stats = &port.stats;
-                let (now, ever) = (stats.connections.load(Relaxed), stats.commands.load(Relaxed));
-                info::info(&port.about, now, ever, &args[1..])
-            }
             (b"COMMAND", _) => info::command(args),
             (b"CONFIG", _) => info::config(args, port.value_max_bytes),
             (b"TIME", _) => {

@@ -90,6 +90,10 @@ impl Coordinator for Empty {
 }
 
 impl Buckets for Empty {
+    fn clear(&self, _: BucketName) -> LocalBoxFuture<'_, Result<u64, SettingsError>> {
+        async { Err(SettingsError::NotFormed) }.boxed_local()
+    }
+
     fn admit(&self, _: &[u8], _: Option<u64>) -> Result<(), SettingsError> {
         Ok(())
     }

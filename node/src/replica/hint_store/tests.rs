@@ -9,7 +9,7 @@ use kvasir_core::ring::Durability;
 use kvasir_core::version::{Actor, Context, Minter, Payload, Sibling, Stamp};
 use kvasir_storage::{MemoryDisk, NoObserver, Store, StoreOptions, TableKey, Threads};
 
-use super::super::local::Writes;
+use super::super::order::Writes;
 use super::*;
 use crate::replica::local::set_of;
 use crate::world::Clock;
@@ -39,7 +39,12 @@ fn standins(disk: &MemoryDisk, tag: u64, cap: u64) -> StandIns {
 
 fn order(value: &'static [u8]) -> Order {
     let payload = Payload::Value { bytes: Bytes::from_static(value), content_type: None };
-    Order { context: Context::new(), writes: Writes::One(payload, None), over: None }
+    Order {
+        context: Context::new(),
+        writes: Writes::One(payload, None),
+        over: None,
+        incarnation: 0,
+    }
 }
 
 fn key(name: &[u8]) -> TableKey {

@@ -4,6 +4,7 @@ mod encoding;
 mod folding;
 mod keyed;
 mod laws;
+mod lifetime;
 mod minting;
 mod oracle;
 mod parts;

@@ -6,6 +6,7 @@ pub mod report;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
@@ -17,10 +18,16 @@ use kvasir_core::admin_api::{
     Answered, Check, DocumentAnswer, DocumentPut, InitRequest, OperationPlan, OperationRequest,
     OperationStatus, Probe, Problem, RepairRequest, RepairStatus, ReplicaRead, Status,
 };
+use kvasir_core::usage::Selection;
+use tokio::time::Instant;
 
 use super::backend::{AdminBackend, Metrics};
 use crate::cluster::{Changes, Control, changes};
+use crate::coordinator::survey;
 use crate::shared::Shared;
+
+/// For how long a status waits for the counts of other members.
+const USAGE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The admin side of one node; lives on the control thread.
 pub struct Backend {
@@ -85,8 +92,24 @@ impl AdminBackend for Backend {
         report::figures(&self.shared, &self.control)
     }
 
-    fn status(&self) -> LocalBoxFuture<'_, Answered<Status>> {
-        Box::pin(async { Ok(report::status(&self.shared, &self.control)) })
+    fn status(&self, usage: bool) -> LocalBoxFuture<'_, Answered<Status>> {
+        Box::pin(async move {
+            let (Self { shared, control, .. }, mut status) =
+                (self, report::status(&self.shared, &self.control));
+            if usage {
+                let (view, deadline) = (shared.views.load(), Instant::now() + USAGE_TIMEOUT);
+                let mut reports =
+                    survey((&control.peers, &view), Selection::Node, 0, deadline).await;
+                reports.insert(
+                    view.me,
+                    shared.replica.usage_report(&view, &shared.standins, &Selection::Node),
+                );
+                for node in &mut status.nodes {
+                    node.usage = reports.get(&node.id).and_then(|report| report.node);
+                }
+            }
+            Ok(status)
+        })
     }
 
     fn document(&self) -> Answered<DocumentAnswer> {

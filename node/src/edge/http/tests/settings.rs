@@ -52,6 +52,10 @@ impl Desk {
 }
 
 impl Buckets for Desk {
+    fn clear(&self, _: BucketName) -> LocalBoxFuture<'_, Result<u64, SettingsError>> {
+        async { Err(SettingsError::NotFormed) }.boxed_local()
+    }
+
     fn admit(&self, bucket: &[u8], holder: Option<u64>) -> Result<(), SettingsError> {
         let document = self.document.borrow();
         Ok(document.restores.admit(document.epoch, bucket, holder)?)

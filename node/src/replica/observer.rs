@@ -1,0 +1,51 @@
+//! What the store tells of each change: the Merkle tree and the counts.
+//!
+//! The saved state is the byte 2, the counts, then the tree. Versions before 0.7 saved the tree alone, which begins with 1.
+
+use std::sync::Arc;
+
+use kvasir_core::usage::Counters;
+use kvasir_storage::{Observer, TableKey};
+
+use super::merkle_tree::Trees;
+use super::usage::Usage;
+
+const VERSION: u8 = 2;
+
+/// See the module.
+pub struct Observers(pub Arc<Trees>, pub Arc<Usage>);
+
+impl Observer for Observers {
+    fn changed(&self, key: &TableKey, old: Option<&[u8]>, new: Option<&[u8]>) {
+        self.0.changed(key, old, new);
+        self.1.changed(key, old, new);
+    }
+
+    fn dropped(&self, from: &TableKey, to: Option<&TableKey>) {
+        self.0.dropped(from, to);
+        self.1.dropped(from, to);
+    }
+
+    fn live_bytes(&self) -> Option<u64> {
+        self.1.bytes()
+    }
+
+    fn checkpoint(&self, out: &mut Vec<u8>) {
+        out.push(VERSION);
+        self.1.save(out);
+        self.0.checkpoint(out);
+    }
+
+    fn restore(&self, checkpoint: Option<&[u8]>) {
+        let (counts, tree) = match checkpoint {
+            None => (vec![Counters::default()], None),
+            Some([VERSION, rest @ ..]) => {
+                let (counts, tree) = postcard::take_from_bytes(rest).unwrap_or_default();
+                (counts, Some(tree))
+            }
+            tree => (Vec::new(), tree),
+        };
+        self.0.restore(tree);
+        self.1.restore(counts);
+    }
+}

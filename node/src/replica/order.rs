@@ -1,0 +1,158 @@
+//! A client's write, and the record that it makes of the stored one.
+
+use bytes::Bytes;
+use kvasir_core::limits::{SIBLINGS_REFUSE, VALUE_HARD_MAX_BYTES};
+use kvasir_core::version::{
+    Context, Counter, Dot, Leaf, Life, Minter, Payload, Record, Sibling, SiblingSet, Stamp,
+};
+
+use super::error::LocalError;
+use crate::planted::{Bug, Planted};
+
+/// Bytes of values up to which clients may add siblings to one key, so that a set always travels whole.
+const SET_MAX_BYTES: usize = VALUE_HARD_MAX_BYTES;
+
+/// What a client wants written, before it has a dot.
+#[derive(Debug, Clone)]
+pub struct Order {
+    /// What the client has seen.
+    pub context: Context,
+    /// What is written.
+    pub writes: Writes,
+    /// Where the last write wins: a stamp above which it must stand. Then it also supersedes all that this
+    /// node holds, seen by the client or not. None elsewhere, and where a write takes the place of exactly what was read.
+    pub over: Option<Stamp>,
+    /// Of the bucket, from before anything was read for this write.
+    pub incarnation: u64,
+}
+
+/// What a write leaves.
+#[derive(Debug, Clone)]
+pub enum Writes {
+    /// A value or a tombstone, and how long it lives, if not for ever.
+    One(Payload, Option<Life>),
+    /// What commands on the key left.
+    Change {
+        leaves: Vec<Leaf>,
+        /// How many increments of each counter.
+        counts: Vec<(Counter, u64)>,
+        /// The highest stamp that was read: the write comes after it.
+        above: Stamp,
+    },
+}
+
+impl Writes {
+    fn payloads(&self) -> impl Iterator<Item = &Payload> {
+        let (one, leaves) = match self {
+            Self::One(payload, _) => (Some(payload), &[][..]),
+            Self::Change { leaves, .. } => (None, &leaves[..]),
+        };
+        one.into_iter().chain(leaves.iter().map(|leaf| &leaf.payload))
+    }
+
+    /// Bytes of its values.
+    pub fn bytes(&self) -> usize {
+        self.payloads().filter_map(Payload::value).map(Bytes::len).sum()
+    }
+
+    /// Whether it stores anything new, and does not only take away.
+    pub fn adds(&self) -> bool {
+        let counts = matches!(self, Self::Change { counts, .. } if !counts.is_empty());
+        counts || self.payloads().any(|payload| payload.value().is_some())
+    }
+
+    /// The same over what was read, up to this stamp.
+    #[must_use]
+    pub fn above(self, read: Stamp, now_ms: u64) -> Self {
+        match self {
+            Self::One(payload, life) => {
+                let ends_ms = life.map(|life| life.end_ms(Stamp::from_millis(now_ms)));
+                let leaves = vec![Leaf { payload, ends_ms, stamp: None }];
+                Self::Change { leaves, counts: Vec::new(), above: read }
+            }
+            Self::Change { leaves, counts, above } => {
+                Self::Change { leaves, counts, above: above.max(read) }
+            }
+        }
+    }
+}
+
+/// A write that has its dot.
+#[derive(Debug, Clone)]
+pub struct Minted {
+    /// The name of the write.
+    pub dot: Dot,
+    /// The siblings of the same value that it took the place of unseen.
+    pub equals: Vec<Dot>,
+    /// What travels to the other owners.
+    pub delta: SiblingSet,
+    /// The local record with the write in it, as it is stored.
+    pub record: Bytes,
+}
+
+pub(super) fn decode(old: Option<&[u8]>) -> Result<Option<Record>, LocalError> {
+    Ok(old.map(Record::decode).transpose()?)
+}
+
+pub(super) fn mint_into(
+    old: Option<&[u8]>,
+    minter: &Minter,
+    (Order { mut context, writes, over, incarnation }, own): (Order, Stamp),
+    planted: Planted,
+) -> Result<(Record, Minted), LocalError> {
+    let record = match decode(old)? {
+        Some(record) if record.set.incarnation() > incarnation => {
+            return Err(LocalError::Cleared { epoch: record.set.incarnation() });
+        }
+        Some(record) if record.set.incarnation() == incarnation => record,
+        _ => Record::merged(SiblingSet::new().in_incarnation(incarnation)),
+    };
+    let mut stamp = own;
+    if let Some(floor) = over {
+        if record.set.has_parts() {
+            return Err(LocalError::HoldsParts);
+        }
+        stamp = record.set.stamp_over(stamp.max(floor.next()));
+        context.join(record.set.context());
+    }
+    // Expired values and tombstones count: they stay in the record until somebody covers them.
+    let (before, bytes_before) = (values(&record.set), value_bytes(&record.set));
+    let minted = match writes {
+        Writes::One(payload, life) => {
+            let expires_ms = life.map(|life| life.end_ms(own));
+            minter.mint(Some(record), &context, Sibling { stamp, payload, expires_ms })?
+        }
+        Writes::Change { leaves, counts, above } => {
+            let stamp = stamp.max(above.next());
+            let siblings = leaves.into_iter().map(|leaf| leaf.sibling(stamp));
+            minter.mint_exactly(Some(record), (&context, &[]), siblings, &counts)?
+        }
+    };
+    let siblings = values(&minted.record.set);
+    // A write that resolves siblings is always taken, even from above the limit.
+    if siblings > SIBLINGS_REFUSE && siblings > before {
+        return Err(LocalError::TooManySiblings { siblings: before, limit: SIBLINGS_REFUSE });
+    }
+    let bytes = value_bytes(&minted.record.set);
+    if bytes > SET_MAX_BYTES && bytes > bytes_before {
+        return Err(LocalError::TooManySiblings { siblings: before, limit: before });
+    }
+    let kvasir_core::version::Minted { dot, record, mut delta, equals } = minted;
+    // A replica that misses this write frees the value when its old TTL is over (`kvasir_core::version::expiry`).
+    if over.is_none() && delta.sets_ttl() && !planted.is(Bug::TtlAlone) {
+        delta.clone_from(&record.set);
+    }
+    let stored = Bytes::from(record.encode());
+    Ok((record, Minted { dot, equals, delta, record: stored }))
+}
+
+/// Siblings of the key as a whole. Parts of a hash or a set are bounded by their bytes.
+fn values(set: &SiblingSet) -> usize {
+    set.siblings().values().filter(|sibling| !sibling.is_part()).count()
+}
+
+/// Bytes of the values in a set.
+pub(super) fn value_bytes(set: &SiblingSet) -> usize {
+    let bytes = |sibling: &Sibling| sibling.payload.value().map_or(0, Bytes::len);
+    set.siblings().values().map(bytes).sum()
+}

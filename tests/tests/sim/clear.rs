@@ -1,0 +1,204 @@
+//! Clearing a bucket: nothing comes back, no later write is lost, and the space returns.
+
+use std::time::Duration;
+
+use hyper::Method;
+use kvasir::planted::{Bug, Planted};
+use kvasir_storage::disk::memory::Crash;
+use kvasir_tests::sim::{Conditions, run};
+use serde_json::json;
+
+use crate::database::{Database, MANY, wait};
+
+const CLEAR: &str = "/v1/buckets/redis-0/clear";
+
+async fn filled(hosts: usize, sets: &[&str], planted: Planted) -> Database {
+    let db = Database::new(2, (hosts, hosts), sets, planted).await;
+    db.each(0, MANY, "SET k# old").await;
+    db
+}
+
+#[test]
+fn a_replica_that_was_down_brings_nothing_back_and_the_space_returns() {
+    run(async {
+        let mut db = filled(6, &["storage.flush_age=5s"], Planted::default()).await;
+        db.http(0, Method::PUT, "/v1/kv/other/key", "kept").await;
+        wait(6).await;
+        let (down, before) =
+            (db.node_id(5).await, Vec::from_iter((0..6).map(|host| db.table_bytes(host))));
+        db.crash(5, Crash::DropAll).await;
+        for key in 0..20 {
+            assert_eq!(
+                db.http(
+                    0,
+                    Method::PUT,
+                    &format!("/v1/kv/redis-0/k{key}?w=3"),
+                    "on a fallback replica"
+                )
+                .await
+                .status,
+                204
+            );
+        }
+        assert_eq!(
+            db.json(1, Method::POST, CLEAR, "").await,
+            json!({ "keys": MANY, "unconfirmed": [down] })
+        );
+        assert_eq!(db.ask(2, "APPEND k1 new").await, "3");
+        db.start(5);
+        db.until_ready(5).await;
+        for pause in [0, 30] {
+            wait(pause).await;
+            assert_eq!(db.each(5, 50, "GET k#").await.concat(), "new");
+            assert_eq!([db.ask(5, "KEYS *").await, db.ask(5, "DBSIZE").await], ["k1", "1"]);
+        }
+        assert_eq!(db.http(5, Method::GET, "/v1/kv/other/key", "").await.text(), "kept");
+        for (host, before) in before.into_iter().enumerate() {
+            assert!(
+                db.table_bytes(host) < before / 10,
+                "host {host}: {} of {before} bytes",
+                db.table_bytes(host)
+            );
+            assert_eq!(db.metric(host, "kvasir_handoff_copies").await, 0.0);
+        }
+    });
+}
+
+#[test]
+fn records_are_hidden_before_they_are_erased_also_from_incremental_backups() {
+    let shown = |planted| {
+        run(async {
+            let db = filled(3, &[], planted).await;
+            let state = async || {
+                db.http(0, Method::GET, "/v1/kv?part=0/1&limit=1", "")
+                    .await
+                    .header("etag")
+                    .expect("a state")
+                    .to_owned()
+            };
+            let before = state().await;
+            assert_eq!(
+                tokio::join!(db.ask(0, "FLUSHDB"), db.ask(1, "FLUSHALL")),
+                ("OK".into(), "OK".into())
+            );
+            assert_ne!(state().await, before);
+            assert_eq!(db.json(2, Method::GET, "/v1/kv", "").await["keys"], json!([]));
+            db.ask(2, "GET k0").await
+        })
+    };
+    assert_eq!([Planted::default(), Planted::bug(Bug::ShowCleared)].map(shown), ["", "old"]);
+}
+
+#[test]
+fn a_coordinator_that_missed_the_clear_starts_over() {
+    let read = |planted| {
+        run(async {
+            let db = filled(3, &[], planted).await;
+            db.clock_wrong_by(2, -600_000);
+            db.split(&[2]);
+            assert_eq!(db.ask(0, "FLUSHDB").await, "OK");
+            db.split(&[]);
+            assert_eq!(db.incarnation(2), 0);
+            let replies =
+                db.pipeline(2, &["SET k0 new", "APPEND k1 new", "GET k2"].map(String::from)).await;
+            assert_eq!(replies, ["OK", "3", ""]);
+            db.each(0, 2, "GET k#").await
+        })
+    };
+    assert_eq!(
+        [Planted::default(), Planted::bug(Bug::OutliveClear)].map(read),
+        [["new", "new"], ["", ""]]
+    );
+}
+
+#[test]
+fn writes_of_a_minority_that_can_form_a_sloppy_quorum_are_kept() {
+    let kept = |planted| {
+        run(async {
+            let db = filled(5, &[], planted).await;
+            db.split(&[3, 4]);
+            wait(20).await;
+            let mut step = db.json(0, Method::POST, CLEAR, "").await;
+            while let Some(next) = step["next"].as_str() {
+                step = db.json(1, Method::POST, &format!("{CLEAR}?cursor={next}"), "").await;
+            }
+            assert_eq!(db.ask(3, "SET later v").await, "OK");
+            db.split(&[]);
+            wait(60).await;
+            db.ask(0, "KEYS *").await
+        })
+    };
+    assert_eq!([Planted::default(), Planted::bug(Bug::ClearUnconfirmed)].map(kept), ["later", ""]);
+}
+
+/// Whether a write is lost that comes long after the proposer of a clear was cut off, `after_ms` into its second ballot.
+async fn is_cleared_late(planted: Planted, after_ms: u64) -> bool {
+    let db = filled(3, &[], planted).await;
+    db.weather.set(Conditions { delay_ms: 20, ..Conditions::default() });
+    tokio::join!(db.ask(0, "FLUSHDB"), async {
+        while !db.document(0).expect("a document").announces_clear() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        tokio::time::sleep(Duration::from_millis(after_ms)).await;
+        db.split(&[0]);
+    });
+    wait(20).await;
+    assert_eq!(db.ask(1, "SET later v").await, "OK");
+    db.split(&[]);
+    wait(10).await;
+    db.json(0, Method::PUT, "/v1/buckets/unrelated", "").await;
+    db.ask(0, "GET later").await != "v"
+}
+
+#[test]
+#[ignore = "long simulation: tests/run slow"]
+fn a_failed_clear_does_not_take_effect_with_some_later_change() {
+    let loses =
+        |planted| (0..60).step_by(4).any(|after_ms| run(is_cleared_late(planted, after_ms)));
+    assert_eq!([Planted::default(), Planted::bug(Bug::LeaveAnnounced)].map(loses), [false, true]);
+}
+
+#[test]
+fn frequent_clears_do_not_starve_reclaim() {
+    run(async {
+        let db = filled(
+            3,
+            &["reclaim.generation=4s", "reclaim.min_age=1s", "reclaim.pause=1s"],
+            Planted::default(),
+        )
+        .await;
+        db.http(0, Method::DELETE, "/v1/kv/other/key", "").await;
+        for _ in 0..5 {
+            let before = db.incarnation(0);
+            db.ask(0, "FLUSHDB").await;
+            assert!(db.incarnation(0) > before);
+            db.each(0, MANY, "SET k# v").await;
+            wait(7).await;
+        }
+        assert_eq!(db.erased(), 3);
+    });
+}
+
+#[test]
+fn bad_requests_clear_nothing() {
+    run(async {
+        let db = Database::new(3, (3, 3), &[], Planted::default()).await;
+        db.ask(0, "SET k v").await;
+        for (method, query, status) in [
+            (Method::GET, "", 405),
+            (Method::POST, "?prefix=a", 400),
+            (Method::POST, "?cursor=0", 400),
+        ] {
+            assert_eq!(
+                db.http(0, method, &format!("{CLEAR}{query}"), "").await.status,
+                status,
+                "{query}"
+            );
+        }
+        assert_eq!(
+            db.json(0, Method::POST, CLEAR, "").await,
+            json!({ "keys": 1, "unconfirmed": [] })
+        );
+        assert_eq!(db.incarnation(0), 0, "a small bucket needs no change of the document");
+    });
+}
