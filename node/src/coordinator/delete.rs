@@ -26,7 +26,7 @@ pub(super) async fn delete(
     let mut context = match &request.token {
         Some(token) => plan.context(Some(token))?,
         None if over.is_some() => Context::new(),
-        None => read(worker, plan, &options.quorum()).await?.set.context().clone(),
+        None => read(worker, plan, &options.quorum()).await?.set.whole()?.context().clone(),
     };
     let writes = Writes::One(Payload::Tombstone, None);
     let mut order =

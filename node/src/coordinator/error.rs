@@ -5,6 +5,7 @@
 //! node may word it anew and is still understood by others.
 
 use kvasir_core::quorum::{LevelError, Progress, Shortage, Tally};
+use kvasir_core::version::CodecError;
 use kvasir_storage::{ReadError, WriteError};
 
 use crate::peer::Refusal;
@@ -244,6 +245,12 @@ pub(super) fn reached(tally: &Tally, may_be_stored: bool) -> Result<bool, Reques
 }
 
 /// A local failure before anything was applied.
+impl From<CodecError> for RequestError {
+    fn from(error: CodecError) -> Self {
+        LocalError::Record(error).into()
+    }
+}
+
 impl From<LocalError> for RequestError {
     fn from(error: LocalError) -> Self {
         match error {

@@ -11,7 +11,7 @@ use std::task::ready;
 use bytes::Bytes;
 use futures_util::future::{join, maybe_done};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use kvasir_core::version::{Key, SiblingSet, Step, Told};
+use kvasir_core::version::{Key, LazySet, Step, Told};
 
 use super::error::RequestError;
 use super::plan::{Options, Plan};
@@ -80,9 +80,11 @@ impl Reads {
     ) {
         let Some(first) = self.plans.first() else { return };
         let options = &first.read_options(None, None, request.deadline);
-        let done = |at: usize, set: Result<&SiblingSet, RequestError>| {
+        let done = |at: usize, set: Result<LazySet, RequestError>| {
             let index = self.indexes[at];
-            let key = set.map(|set| Key::of(set, worker.replica.key_now_ms()));
+            let now_ms = worker.replica.key_now_ms();
+            let key =
+                set.and_then(|set| Ok(Key::of(&set.for_steps(&keys[index].1, now_ms)?, now_ms)));
             tell(
                 index,
                 key.map(|mut key| keys[index].1.iter().map(|step| key.take(step)).collect()),
@@ -96,12 +98,9 @@ impl Reads {
             options,
             &[],
             |at, outcome| match outcome {
-                Ok(read) => done(at, Ok(&read.set)),
+                Ok(read) => done(at, Ok(read.set)),
                 Err(rest) => unfinished.borrow().push(async move {
-                    match finish(worker, &self.plans[at], request, options, rest).await {
-                        Ok(set) => done(at, Ok(&set)),
-                        Err(error) => done(at, Err(error)),
-                    }
+                    done(at, finish(worker, &self.plans[at], request, options, rest).await);
                 }),
             }
         )));
@@ -121,13 +120,13 @@ async fn finish(
     request: &KeysRequest,
     options: &Options,
     rest: Unfinished,
-) -> Result<SiblingSet, RequestError> {
+) -> Result<LazySet, RequestError> {
     match read::finish(worker, plan.clone(), options, rest).await {
         Err(RequestError::Moved { .. }) => {
             let KeysRequest { caller, deadline, .. } = *request;
             let (bucket, key) = (request.bucket.clone(), Bytes::copy_from_slice(plan.key.key()));
             let get = GetRequest { caller, bucket, key, r: None, sloppy: None, deadline };
-            Ok(route::get(worker, get).await?.set)
+            Ok(LazySet::Decoded(route::get(worker, get).await?.set))
         }
         read => Ok(read?.set),
     }
@@ -150,7 +149,10 @@ pub(super) fn read_cached(
     worker.replica.store().prefetch(planned.iter().map(|(plan, _)| &plan.key));
     let now_ms = worker.replica.key_now_ms();
     let told = planned.iter().map_while(|(plan, step)| {
-        tell(Key::of(&quorum_read::cached(worker, plan)?, now_ms).take(step)).then_some(())
+        let set = quorum_read::cached(worker, plan)?
+            .for_steps(std::slice::from_ref(step), now_ms)
+            .ok()?;
+        tell(Key::of(&set, now_ms).take(step)).then_some(())
     });
     worker.metrics.read_at_once.fetch_add(told.count() as u64, Relaxed);
 }

@@ -36,7 +36,7 @@ async fn exactly(
     Order { mut context, writes, incarnation, .. }: Order,
     options: &Options,
 ) -> Result<Written, RequestError> {
-    let read = read(worker, plan, &options.quorum()).await?.set;
+    let read = read(worker, plan, &options.quorum()).await?.set.whole()?;
     context.join(read.context());
     let above = read.top().map_or(Stamp::default(), |(_, newest)| newest.stamp);
     let writes = writes.above(above, worker.replica.key_now_ms());

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kvasir_core::id::NodeId;
 use kvasir_core::quorum::{Replies, Tally};
-use kvasir_core::version::SiblingSet;
+use kvasir_core::version::{LazySet, SiblingSet};
 use tokio::time::Instant;
 
 use super::error::RequestError;
@@ -31,7 +31,7 @@ const PREFETCH_LINES: usize = 6;
 /// The result of a read.
 pub(super) struct Read {
     /// Merged over the replicas that responded.
-    pub set: SiblingSet,
+    pub set: LazySet,
     /// How many of them held exactly that.
     pub agreed: u32,
 }
@@ -70,10 +70,13 @@ pub(super) async fn attempt(
 }
 
 /// The local record, if it can be read without waiting for the disk.
-pub(super) fn cached(worker: &Worker, plan: &Plan) -> Option<SiblingSet> {
+pub(super) fn cached(worker: &Worker, plan: &Plan) -> Option<LazySet> {
     let found = worker.replica.store().get_cached(&plan.key)?;
     worker.check(plan).ok()?;
-    worker.replica.found(&plan.key, found).ok()
+    match found {
+        Ok(None) => Some(LazySet::Decoded(SiblingSet::new())),
+        found => LazySet::of(&worker.replica.encoded_set(&plan.key, found).ok()?).ok(),
+    }
 }
 
 /// What the keys of a batch share.
@@ -300,6 +303,16 @@ impl Key<'_> {
 
     /// Merges the records, once the quorum is reached.
     fn outcome(&mut self) -> Result<Read, Unfinished> {
+        let (repair, agreed) = (
+            read_repair::is_needed(self.plan, &self.replies),
+            self.replies.resolved().count() as u32,
+        );
+        if let ([(node, set)], false) = (&self.records[..], repair) {
+            return Ok(Read {
+                set: LazySet::of(set).map_err(|_| Unfinished::Corrupt(*node))?,
+                agreed,
+            });
+        }
         let mut sets = self.records.iter().map(|(node, set)| {
             SiblingSet::decode_shared(set).map_err(|_| Unfinished::Corrupt(*node))
         });
@@ -307,10 +320,10 @@ impl Key<'_> {
         for other in sets {
             set.merge_in(&other?);
         }
-        if read_repair::is_needed(self.plan, &self.replies) {
+        if repair {
             let found = (set, std::mem::take(&mut self.replies), self.quorum.tally.clone());
             return Err(Unfinished::NeedsRepair(Box::new(found)));
         }
-        Ok(Read { set, agreed: self.replies.resolved().count() as u32 })
+        Ok(Read { set: LazySet::Decoded(set), agreed })
     }
 }

@@ -5,6 +5,7 @@
 use std::rc::Rc;
 
 use kvasir_core::id::NodeId;
+use kvasir_core::version::LazySet;
 
 use super::error::RequestError;
 use super::plan::{Options, Plan};
@@ -43,7 +44,7 @@ pub(super) async fn finish(
             Unfinished::NeedsRepair(found) => {
                 let (set, replies, tally) = *found;
                 match read_repair::repair(worker, &plan, set, (&replies, &tally), options).await {
-                    Ok((set, agreed)) => return Ok(Read { set, agreed }),
+                    Ok((set, agreed)) => return Ok(Read { set: LazySet::Decoded(set), agreed }),
                     Err(stop) => stop,
                 }
             }

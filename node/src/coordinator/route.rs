@@ -36,6 +36,7 @@ async fn coordinate_get(
 ) -> Result<GetOutcome, RequestError> {
     let options = plan.read_options(get.r, get.sloppy, get.deadline);
     let Read { set, agreed } = read(worker, plan, &options).await?;
+    let set = set.whole()?;
     let token = (!set.is_empty()).then(|| plan.token(set.context())).transpose()?;
     let (showing, replicas, now_ms) =
         (plan.showing(), plan.replicas(), plan.now_ms(&worker.replica));

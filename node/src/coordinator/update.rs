@@ -29,7 +29,9 @@ pub(super) async fn update(
                 Some(read(worker, plan, &options.quorum()).await?.set)
             }
         };
-        run(&request.steps, before.as_ref(), worker.replica.key_now_ms(), plan.settings.ttl)
+        let now_ms = worker.replica.key_now_ms();
+        let before = before.map(|set| set.for_steps(&request.steps, now_ms)).transpose()?;
+        run(&request.steps, before.as_ref(), now_ms, plan.settings.ttl)
     };
     if let Some(order) = &mut order {
         order.incarnation = plan.incarnation();

@@ -194,7 +194,10 @@ impl StandIns {
     ) -> Result<Applied<Minted>, LocalError> {
         let stamped = self.owned.stamped(order)?;
         let (minter, planted) = (self.owned.minter().clone(), self.owned.planted());
-        let mint = move |old: Option<&[u8]>| mint_into(old, &minter, stamped, planted);
+        let mint = move |old: Option<&[u8]>| {
+            mint_into(old, &minter, stamped, planted)
+                .map(|minted| (Some(minted.record.clone()), minted))
+        };
         self.store_copy(key, None, durability, mint).await
     }
 
@@ -214,9 +217,8 @@ impl StandIns {
         self.owned.observe(&delta);
         let (minter, planted) = (self.owned.minter().clone(), self.owned.planted());
         let merge = move |old: Option<&[u8]>| {
-            let (record, _) = merge_into(old, &minter, (&delta, None), planted)?;
-            let above = record.set.outranks(&delta);
-            Ok((record, above))
+            let (set, changed) = merge_into(old, &minter, (&delta, None), planted)?;
+            Ok((changed, set.outranks(&delta)))
         };
         self.store_copy(key, Some(stamp), durability, merge).await
     }
@@ -227,7 +229,7 @@ impl StandIns {
         key: &TableKey,
         stamp: Option<u64>,
         durability: Durability,
-        change: impl FnOnce(Option<&[u8]>) -> Result<(Record, T), LocalError> + Send + 'static,
+        change: impl FnOnce(Option<&[u8]>) -> Result<(Option<Bytes>, T), LocalError> + Send + 'static,
     ) -> Result<Applied<T>, LocalError> {
         if !self.shelves.is_counted() {
             return Err(LocalError::NotCounted);
@@ -240,15 +242,17 @@ impl StandIns {
                 Ok(changed) => changed,
                 Err(error) => return (Change::Keep, Err(error)),
             };
-            let record = record.encode();
+            let Some(record) = record.as_deref().or(old_record) else {
+                return (Change::Keep, Ok(out));
+            };
             let younger = old_stamp.is_some_and(|old| stamp.is_some_and(|stamp| old <= stamp));
-            if old_record == Some(&*record) && younger {
+            if old_record == Some(record) && younger {
                 return (Change::Keep, Ok(out));
             }
             let before = old.map_or(0, |old| cost(&of, old.len()));
             let after = cost(&of, record.len() + 9);
             match shelves.grow_copy(Shelf::of(&of), (before, after), (old_stamp, stamp)) {
-                Ok(stamp) => (Change::Put(stamped(stamp, &record)), Ok(out)),
+                Ok(stamp) => (Change::Put(stamped(stamp, record)), Ok(out)),
                 Err(LocalError::StandInsFull) if drops => (Change::Keep, Ok(out)),
                 Err(error) => (Change::Keep, Err(error)),
             }

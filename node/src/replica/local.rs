@@ -17,7 +17,7 @@ use super::error::LocalError;
 use super::generation::Generation;
 
 use super::merkle_tree::Trees;
-use super::order::{Minted, Order, decode, mint_into, value_bytes};
+use super::order::{Minted, Order, excerpt, mint_into};
 use super::pending_erase::Leaving;
 use super::usage::Usage;
 use crate::planted::{Bug, Planted};
@@ -247,19 +247,7 @@ impl Replica {
     /// # Errors
     /// [`LocalError::Read`], [`LocalError::Record`].
     pub async fn read(&self, key: &TableKey) -> Result<SiblingSet, LocalError> {
-        self.found(key, self.store.get(key).await)
-    }
-
-    /// The same of what the engine found under the key.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
-    pub fn found(
-        &self,
-        key: &TableKey,
-        found: Result<Option<Bytes>, ReadError>,
-    ) -> Result<SiblingSet, LocalError> {
-        match found?.filter(|record| !self.is_cleared(key, record)) {
+        match self.store.get(key).await?.filter(|record| !self.is_cleared(key, record)) {
             Some(bytes) => {
                 let set = Record::decode_shared(&bytes)?.set;
                 let leaves = self.leaving.has(key, || set.digest().0);
@@ -269,7 +257,7 @@ impl Replica {
         }
     }
 
-    /// As [`Self::found`], but the set is left encoded.
+    /// As [`Self::read`], of what the engine found under the key, and left encoded.
     ///
     /// # Errors
     /// As [`Self::read`], but only the record's header is checked.
@@ -339,7 +327,7 @@ impl Replica {
         let (minter, planted) = (self.minter.clone(), self.planted);
         Ok(self.store.update(key, engine(durability), move |old| {
             match mint_into(old, &minter, stamped, planted) {
-                Ok((_, minted)) => (Change::Put(minted.record.clone()), Ok(minted)),
+                Ok(minted) => (Change::Put(minted.record.clone()), Ok(minted)),
                 Err(error) => (Change::Keep, Err(error)),
             }
         }))
@@ -412,15 +400,15 @@ impl Replica {
                 return (Change::Keep, Err(error));
             }
             let merged = merge_into(old, &minter, (&delta, cutoff_ms), planted);
-            split(merged.and_then(|(record, changed)| {
-                if changed
+            split(merged.and_then(|(set, changed)| {
+                if changed.is_some()
                     && let Err(full) = room.for_set(&delta)
-                    && !only_sets_ttl(old, &delta, &record)?
+                    && !only_sets_ttl(old, &delta)
                 {
                     return Err(full);
                 }
-                let out = told(&record.set, &delta, changed);
-                Ok((changed.then_some(record), out))
+                let out = told(&set, &delta, changed.is_some());
+                Ok((changed, out))
             }))
         })
     }
@@ -450,37 +438,40 @@ pub(super) fn put(record: &Record) -> Change {
 }
 
 /// What the engine is to do, and what the caller is told.
-fn split<T>(outcome: Result<(Option<Record>, T), LocalError>) -> (Change, Result<T, LocalError>) {
+fn split<T>(outcome: Result<(Option<Bytes>, T), LocalError>) -> (Change, Result<T, LocalError>) {
     match outcome {
-        Ok((Some(record), out)) => (put(&record), Ok(out)),
+        Ok((Some(record), out)) => (Change::Put(record), Ok(out)),
         Ok((None, out)) => (Change::Keep, Ok(out)),
         Err(error) => (Change::Keep, Err(error)),
     }
 }
 
 /// A new TTL comes with the values, and needs no room if they are here already.
-fn only_sets_ttl(old: Option<&[u8]>, delta: &SiblingSet, new: &Record) -> Result<bool, LocalError> {
-    Ok(delta.sets_ttl()
-        && decode(old)?.is_some_and(|old| value_bytes(&new.set) <= value_bytes(&old.set)))
+fn only_sets_ttl(old: Option<&[u8]>, delta: &SiblingSet) -> bool {
+    let mut values = delta.siblings().iter().filter(|(_, sibling)| sibling.has_value());
+    let old = old.filter(|_| delta.sets_ttl()).and_then(|old| Record::decode(old).ok());
+    old.is_some_and(|old| values.all(|(dot, _)| old.set.context().covers(dot)))
 }
 
-/// The record with a set merged in, and whether that changed it. If either side has freed a key that had expired by
-/// `cutoff_ms`, so has the result: otherwise repair would keep bringing its values back.
+/// Merges a set into a record. Returns an excerpt of the result, and the record to store if it has changed. If either side
+/// has freed a key that had expired by `cutoff_ms`, so has the result: otherwise repair would keep bringing its values back.
 pub(super) fn merge_into(
     old: Option<&[u8]>,
     minter: &Minter,
     (delta, cutoff_ms): (&SiblingSet, Option<u64>),
     planted: Planted,
-) -> Result<(Record, bool), LocalError> {
-    let stored = decode(old)?;
-    let cutoff_ms = cutoff_ms
-        .filter(|_| stored.as_ref().is_some_and(|stored| stored.set.differs_by_freeing(delta)));
-    let (mut record, mut changed) = minter.accept(stored, delta)?;
-    if cutoff_ms.is_some_and(|cutoff_ms| record.set.free_expired(cutoff_ms)) {
-        changed = old != Some(&record.encode());
-    }
+) -> Result<(SiblingSet, Option<Bytes>), LocalError> {
+    let (stored, omitted) = excerpt(old, delta.context(), delta.incarnation())?;
+    let cutoff_ms = cutoff_ms.filter(|_| stored.set.differs_by_freeing(delta));
+    let (mut record, changed) = minter.accept(Some(stored), delta)?;
     record.set = spoilt(record.set, planted);
-    Ok((record, changed))
+    let mut new = changed.then(|| record.encode_with(&omitted));
+    if let Some((cutoff_ms, merged)) = cutoff_ms.zip(new.as_deref().or(old)) {
+        let mut whole = Record::decode(merged)?;
+        whole.set.free_expired(cutoff_ms);
+        new = Some(whole.encode()).filter(|new| Some(&new[..]) != old);
+    }
+    Ok((record.set, new.map(Bytes::from)))
 }
 
 /// The set as a planted bug leaves it; without one, as it is.

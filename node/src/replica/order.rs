@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kvasir_core::limits::{SIBLINGS_REFUSE, VALUE_HARD_MAX_BYTES};
 use kvasir_core::version::{
-    Context, Counter, Dot, Leaf, Life, Minter, Payload, Record, Sibling, SiblingSet, Stamp,
+    Context, Counter, Dot, Leaf, Life, Minter, Omitted, Payload, Record, Sibling, SiblingSet, Stamp,
 };
 
 use super::error::LocalError;
@@ -90,8 +90,16 @@ pub struct Minted {
     pub record: Bytes,
 }
 
-pub(super) fn decode(old: Option<&[u8]>) -> Result<Option<Record>, LocalError> {
-    Ok(old.map(Record::decode).transpose()?)
+/// As much of the stored record as a change with this context needs. One from before the incarnation counts as absent.
+pub(super) fn excerpt<'a>(
+    old: Option<&'a [u8]>,
+    touched: &Context,
+    incarnation: u64,
+) -> Result<(Record, Omitted<'a>), LocalError> {
+    let stored = old.map(|old| Record::excerpt(old, touched)).transpose()?;
+    let absent =
+        || (Record::merged(SiblingSet::new().in_incarnation(incarnation)), Omitted::default());
+    Ok(stored.filter(|(record, _)| record.set.incarnation() >= incarnation).unwrap_or_else(absent))
 }
 
 pub(super) fn mint_into(
@@ -99,14 +107,11 @@ pub(super) fn mint_into(
     minter: &Minter,
     (Order { mut context, writes, over, incarnation }, own): (Order, Stamp),
     planted: Planted,
-) -> Result<(Record, Minted), LocalError> {
-    let record = match decode(old)? {
-        Some(record) if record.set.incarnation() > incarnation => {
-            return Err(LocalError::Cleared { epoch: record.set.incarnation() });
-        }
-        Some(record) if record.set.incarnation() == incarnation => record,
-        _ => Record::merged(SiblingSet::new().in_incarnation(incarnation)),
-    };
+) -> Result<Minted, LocalError> {
+    let (record, omitted) = excerpt(old, &context, incarnation)?;
+    if record.set.incarnation() > incarnation {
+        return Err(LocalError::Cleared { epoch: record.set.incarnation() });
+    }
     let mut stamp = own;
     if let Some(floor) = over {
         if record.set.has_parts() {
@@ -138,12 +143,12 @@ pub(super) fn mint_into(
         return Err(LocalError::TooManySiblings { siblings: before, limit: before });
     }
     let kvasir_core::version::Minted { dot, record, mut delta, equals } = minted;
+    let record = Bytes::from(record.encode_with(&omitted));
     // A replica that misses this write frees the value when its old TTL is over (`kvasir_core::version::expiry`).
     if over.is_none() && delta.sets_ttl() && !planted.is(Bug::TtlAlone) {
-        delta.clone_from(&record.set);
+        delta = Record::decode_shared(&record)?.set;
     }
-    let stored = Bytes::from(record.encode());
-    Ok((record, Minted { dot, equals, delta, record: stored }))
+    Ok(Minted { dot, equals, delta, record })
 }
 
 /// Siblings of the key as a whole. Parts of a hash or a set are bounded by their bytes.
@@ -152,7 +157,7 @@ fn values(set: &SiblingSet) -> usize {
 }
 
 /// Bytes of the values in a set.
-pub(super) fn value_bytes(set: &SiblingSet) -> usize {
+fn value_bytes(set: &SiblingSet) -> usize {
     let bytes = |sibling: &Sibling| sibling.payload.value().map_or(0, Bytes::len);
     set.siblings().values().map(bytes).sum()
 }

@@ -30,7 +30,7 @@ use super::dot::{Actor, Dot};
 use super::hybrid_clock::Stamp;
 use super::set::SiblingSet;
 use super::sibling::{Payload, Sibling};
-use super::table::{self, TABLE_VERSION};
+use super::table::{self, Omitted, TABLE_VERSION};
 use super::version_vector::Context;
 
 /// Versions of the set layout above. Sets that need nothing else are written in the first, so that every version of
@@ -121,6 +121,11 @@ impl SiblingSet {
 
     /// Appends the canonical bytes.
     pub fn encode_into(&self, out: &mut Vec<u8>) {
+        self.encode_with(&Omitted::default(), out);
+    }
+
+    /// The same for an excerpt, with the parts that it lacks.
+    pub(super) fn encode_with(&self, omitted: &Omitted<'_>, out: &mut Vec<u8>) {
         if self.incarnation() > 0 {
             out.extend([ENVELOPE_VERSION, FIELD_INCARNATION]);
             put_number(out, self.incarnation());
@@ -128,7 +133,7 @@ impl SiblingSet {
         let version = self.version();
         out.push(version);
         if version == TABLE_VERSION {
-            return table::put_set(out, self);
+            return table::put_set(out, self, omitted);
         }
         put_context(out, self.context());
         put_number(out, self.siblings().len() as u64);
@@ -173,10 +178,18 @@ impl SiblingSet {
     }
 
     /// Reads a set that ends where the reader ends.
-    pub(super) fn read(mut reader: Reader<'_>) -> Result<Self, CodecError> {
+    pub(super) fn read(reader: Reader<'_>) -> Result<Self, CodecError> {
+        Self::read_without(reader, |_, _| false)
+    }
+
+    /// The same without some siblings of version 3. `omit` gets a reader at the sibling, which it may move past it.
+    pub(super) fn read_without<'a>(
+        mut reader: Reader<'a>,
+        omit: impl FnMut(table::Entry<'a>, &mut Reader<'a>) -> bool,
+    ) -> Result<Self, CodecError> {
         let (incarnation, version) = reader.set_header()?;
         let set = match version {
-            TABLE_VERSION => table::read_set(&mut reader)?,
+            TABLE_VERSION => table::read_set(&mut reader, omit)?,
             _ => reader.set(version)?,
         };
         reader.end()?;
@@ -192,8 +205,11 @@ impl SiblingSet {
 impl Sibling {
     /// Roughly the bytes it takes when encoded.
     fn weight(&self) -> usize {
-        let type_bytes = self.payload.content_type().map_or(0, str::len);
-        self.payload.value().map_or(32, |bytes| 32 + bytes.len() + type_bytes)
+        let before = match &self.payload {
+            Payload::Field { name, .. } => name.len(),
+            payload => payload.content_type().map_or(0, str::len),
+        };
+        self.payload.value().map_or(32, |bytes| 32 + bytes.len() + before)
     }
 }
 
@@ -267,21 +283,27 @@ pub(super) fn room_for<T>(count: usize) -> Vec<T> {
     Vec::with_capacity(count.min(1_024))
 }
 
-/// A sibling without its bytes. The methods are those of [`Payload`].
+/// A sibling without its value. The methods are those of [`Payload`].
 #[derive(Clone, Copy)]
-pub(super) struct Outline {
+pub(super) struct Outline<'a> {
+    /// Of a field or member.
+    pub name: &'a [u8],
     pub stamp: Stamp,
     pub expires_ms: Option<u64>,
     flags: u8,
 }
 
-impl Outline {
+impl Outline<'_> {
     pub fn has_value(self) -> bool {
         self.flags & (FLAG_VALUE | FLAG_MEMBER) != 0
     }
 
     pub fn is_part(self) -> bool {
         self.flags & (FLAG_FIELD | FLAG_MEMBER) != 0
+    }
+
+    pub fn is_member(self) -> bool {
+        self.flags & FLAG_MEMBER != 0
     }
 
     pub fn is_text(self) -> bool {
@@ -294,6 +316,7 @@ impl Outline {
 }
 
 /// Reads canonical forms from the front of a slice.
+#[derive(Clone, Copy)]
 pub(super) struct Reader<'a> {
     rest: &'a [u8],
     shared: Option<&'a Bytes>,
@@ -357,18 +380,26 @@ impl<'a> Reader<'a> {
     }
 
     /// Passes over a sibling without copying or checking it.
-    #[inline]
-    pub(super) fn outline(&mut self) -> Result<Outline, CodecError> {
+    #[inline(always)]
+    pub(super) fn outline(&mut self) -> Result<Outline<'a>, CodecError> {
         let (stamp, flags) = (Stamp(self.fixed("a stamp")?), self.byte("a sibling's flags")?);
         let expires_ms =
             (flags & FLAG_EXPIRES != 0).then(|| self.number("an expiry")).transpose()?;
-        for text in [FLAG_CONTENT_TYPE | FLAG_FIELD, FLAG_VALUE | FLAG_MEMBER] {
-            if flags & text != 0 {
-                let length = self.count("a value", 1)?;
-                self.take(length, "a value")?;
+        let mut texts = [&[][..]; 2];
+        for (text, flag) in
+            texts.iter_mut().zip([FLAG_CONTENT_TYPE | FLAG_FIELD | FLAG_MEMBER, FLAG_VALUE])
+        {
+            if flags & flag != 0 {
+                let length = self.number("a value")?;
+                *text = self.take(usize::try_from(length).unwrap_or(usize::MAX), "a value")?;
             }
         }
-        Ok(Outline { stamp, expires_ms, flags })
+        Ok(Outline { name: texts[0], stamp, expires_ms, flags })
+    }
+
+    /// What is still to be read.
+    pub(super) fn rest(&self) -> &'a [u8] {
+        self.rest
     }
 
     /// Fails unless everything was read.
@@ -385,6 +416,7 @@ impl<'a> Reader<'a> {
         Ok(u64::from_be_bytes(bytes))
     }
 
+    #[inline(always)]
     pub(super) fn number(&mut self, what: &'static str) -> Result<u64, CodecError> {
         let mut number = 0;
         for position in 0..10 {

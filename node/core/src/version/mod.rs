@@ -16,7 +16,7 @@
 //! tells whether a record counts as a key.
 //!
 //! Redis commands: [`step`] says what one does, [`redis_value`] what a key shows, and [`redis_commands`] runs the one on the other, with
-//! the [`number`]s of Redis. [`collection`] is a hash or a set as one value.
+//! the [`number`]s of Redis. [`collection`] is a hash or a set as one value, and an [`excerpt`] a few of its parts.
 //!
 //! Theory: the dot kernel of delta-state CRDTs (Almeida, Shoker, Baquero, "Delta State Replicated
 //! Data Types", 2018) used as a multi-value register, and dotted version vectors (Preguiça et al.,
@@ -27,6 +27,7 @@ pub mod collection;
 pub mod counter;
 pub mod dot;
 pub mod equal;
+pub mod excerpt;
 pub mod expiry;
 pub mod hybrid_clock;
 mod lanes;
@@ -52,6 +53,7 @@ pub use codec::{CodecError, Digest};
 pub use counter::{Counter, Counts};
 pub use dot::{Actor, Dot};
 pub use equal::Equals;
+pub use excerpt::LazySet;
 pub use hybrid_clock::{HybridClock, Stamp};
 pub use lww::Outranked;
 pub use mint::{ContextRefused, Minted, Minter};
@@ -64,6 +66,7 @@ pub use sibling::{Life, Payload, Sibling};
 pub use sorted::SortedMap;
 pub use step::{Only, Step, Told, Until, What, Wrong};
 pub use summary::{Summary, Visible};
+pub use table::Omitted;
 pub use token::{Token, TokenError, TokenKey};
 pub use version_vector::Context;
 pub use view::{Etag, Group, View, Vtag};

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::codec::{CodecError, Reader, put_actor};
 use super::dot::Actor;
 use super::set::SiblingSet;
+use super::table::{Entry, Omitted};
 
 /// Version of the record layout above.
 pub const RECORD_VERSION: u8 = 1;
@@ -38,13 +39,20 @@ impl Record {
 
     /// The canonical bytes.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(self.set.weight());
+        self.encode_with(&Omitted::default())
+    }
+
+    /// The same for a changed [excerpt](Self::excerpt).
+    pub fn encode_with(&self, omitted: &Omitted<'_>) -> Vec<u8> {
+        let mut out = Vec::with_capacity(
+            self.set.weight() + omitted.0.iter().map(|stretch| stretch.length).sum::<usize>(),
+        );
         out.extend([RECORD_VERSION, 0]);
         if let Some(actor) = &self.counting {
             out[1] = FLAG_COUNTING;
             put_actor(&mut out, actor);
         }
-        self.set.encode_into(&mut out);
+        self.set.encode_with(omitted, &mut out);
         out
     }
 
@@ -54,7 +62,7 @@ impl Record {
     /// [`CodecError`] if the bytes are not exactly what [`Self::encode`] writes for some record. An
     /// unreadable record is an error for its caller, never an absent one.
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
-        Self::read(Reader::new(bytes))
+        Self::read(Reader::new(bytes), |_, _| false)
     }
 
     /// Reads canonical bytes; the values share the memory of `bytes`.
@@ -62,7 +70,7 @@ impl Record {
     /// # Errors
     /// As [`Self::decode`].
     pub fn decode_shared(bytes: &Bytes) -> Result<Self, CodecError> {
-        Self::read(Reader::shared(bytes))
+        Self::read(Reader::shared(bytes), |_, _| false)
     }
 
     /// The canonical bytes of the set in a stored record, as they stand there: what digests are made of. None
@@ -90,14 +98,17 @@ impl Record {
         set.len() <= EMPTY_SET_BYTES
     }
 
-    fn read(mut reader: Reader<'_>) -> Result<Self, CodecError> {
+    pub(super) fn read<'a>(
+        mut reader: Reader<'a>,
+        omit: impl FnMut(Entry<'a>, &mut Reader<'a>) -> bool,
+    ) -> Result<Self, CodecError> {
         reader.version("stored record", RECORD_VERSION)?;
         let counting = match reader.byte("a record's flags")? {
             0 => None,
             FLAG_COUNTING => Some(reader.actor()?),
             _ => return Err(CodecError::NotCanonical("a record has unknown flags")),
         };
-        let set = SiblingSet::read(reader)?;
+        let set = SiblingSet::read_without(reader, omit)?;
         if counting.is_some_and(|actor| !set.context().counts_on(actor)) {
             return Err(CodecError::NotCanonical("a record has no dot of its current actor"));
         }

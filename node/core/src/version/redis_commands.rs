@@ -36,7 +36,7 @@ use super::version_vector::Context;
 use crate::limits::{PARTS_MAX_BYTES, VALUE_HARD_MAX_BYTES};
 
 /// What a part of a hash or a set takes beside its name and value, about.
-const PART_BYTES: usize = 16;
+pub(super) const PART_BYTES: usize = 16;
 
 /// A text with the increments beside it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

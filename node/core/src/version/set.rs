@@ -76,6 +76,11 @@ impl SiblingSet {
         self.incarnation
     }
 
+    /// The context must cover the dot.
+    pub(super) fn insert(&mut self, dot: Dot, sibling: Sibling) {
+        self.siblings.insert(dot, sibling);
+    }
+
     pub(super) fn siblings_mut(&mut self) -> impl Iterator<Item = &mut Sibling> {
         self.siblings.values_mut()
     }

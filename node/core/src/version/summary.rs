@@ -30,7 +30,7 @@ pub struct Summary {
 }
 
 impl Visible {
-    fn by(sibling: Outline) -> Self {
+    fn by(sibling: Outline<'_>) -> Self {
         let until = |expires_ms: u64| Self::Until {
             expires_ms,
             ttl_ms: expires_ms.saturating_sub(sibling.stamp.millis()),
@@ -66,7 +66,8 @@ impl Summary {
             for (newest, counts) in
                 [(&mut text, sibling.is_text()), (&mut ttl, sibling.tells_life())]
             {
-                if counts && newest.is_none_or(|newest: Outline| newest.stamp <= sibling.stamp) {
+                if counts && newest.is_none_or(|newest: Outline<'_>| newest.stamp <= sibling.stamp)
+                {
                     *newest = Some(sibling);
                 }
             }
@@ -105,7 +106,10 @@ fn skip_context(reader: &mut Reader<'_>, is_table: bool) -> Result<(), CodecErro
     }
 }
 
-#[inline]
+#[inline(always)]
 fn skip_numbers(reader: &mut Reader<'_>, count: u64) -> Result<(), CodecError> {
-    (0..count).try_for_each(|_| reader.number("a number").map(drop))
+    for _ in 0..count {
+        reader.number("a number")?;
+    }
+    Ok(())
 }

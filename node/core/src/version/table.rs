@@ -31,6 +31,46 @@ const ROW_MIN_BYTES: usize = 12;
 const SIBLING_MIN_BYTES: usize = 11;
 const RUN_MIN_BYTES: usize = 4;
 
+/// A sibling as a decoder comes to it.
+#[derive(Clone, Copy)]
+pub(super) struct Entry<'a> {
+    pub dot: Dot,
+    /// From its first byte to the end of the set.
+    pub bytes: &'a [u8],
+}
+
+/// Consecutive siblings of one actor, as they are stored.
+pub(super) struct Stretch<'a> {
+    pub first: Entry<'a>,
+    pub siblings: u64,
+    pub length: usize,
+}
+
+/// The fields and members that were left encoded when a record was read ([`super::excerpt`]).
+#[derive(Default)]
+pub struct Omitted<'a>(pub(super) Vec<Stretch<'a>>);
+
+impl Stretch<'_> {
+    fn put(&self, out: &mut Vec<u8>, place: u64) -> Result<(), CodecError> {
+        let bytes = &self.first.bytes[..self.length];
+        if Reader::new(bytes).number("an actor index")? == place {
+            out.extend_from_slice(bytes);
+            return Ok(());
+        }
+        // A new actor has entered the table before this one.
+        let mut reader = Reader::new(bytes);
+        for _ in 0..self.siblings {
+            reader.number("an actor index")?;
+            let rest = reader.rest();
+            reader.number("a count")?;
+            reader.outline()?;
+            put_number(out, place);
+            out.extend_from_slice(&rest[..rest.len() - reader.rest().len()]);
+        }
+        Ok(())
+    }
+}
+
 /// Appends a context, and gives its actors in their places.
 pub(super) fn put_rows(out: &mut Vec<u8>, context: &Context) -> Vec<Actor> {
     let mut rows: BTreeMap<Actor, Vec<(u64, u64)>> =
@@ -55,11 +95,21 @@ pub(super) fn put_rows(out: &mut Vec<u8>, context: &Context) -> Vec<Actor> {
 }
 
 /// Appends a set behind its version.
-pub(super) fn put_set(out: &mut Vec<u8>, set: &SiblingSet) {
+pub(super) fn put_set(out: &mut Vec<u8>, set: &SiblingSet, Omitted(stretches): &Omitted<'_>) {
     let actors = put_rows(out, set.context());
     let mut place = places(&actors);
-    put_number(out, set.siblings().len() as u64);
-    for (dot, sibling) in set.siblings() {
+    put_number(
+        out,
+        set.siblings().len() as u64 + stretches.iter().map(|stretch| stretch.siblings).sum::<u64>(),
+    );
+    let mut stretches = stretches.iter().peekable();
+    for next in set.siblings().iter().map(Some).chain([None]) {
+        while let Some(stretch) =
+            stretches.next_if(|stretch| next.is_none_or(|(dot, _)| stretch.first.dot < *dot))
+        {
+            stretch.put(out, place(&stretch.first.dot)).expect("these bytes were read before");
+        }
+        let Some((dot, sibling)) = next else { break };
         put_number(out, place(dot));
         put_number(out, dot.count);
         put_sibling(out, sibling);
@@ -89,18 +139,20 @@ fn places(actors: &[Actor]) -> impl FnMut(&Dot) -> u64 + '_ {
 }
 
 /// Reads what stands behind the version of a set, which ends where the reader ends.
-pub(super) fn read_set(reader: &mut Reader<'_>) -> Result<SiblingSet, CodecError> {
+pub(super) fn read_set<'a>(
+    reader: &mut Reader<'a>,
+    mut omit: impl FnMut(Entry<'a>, &mut Reader<'a>) -> bool,
+) -> Result<SiblingSet, CodecError> {
     let (context, actors) = rows(reader)?;
-    let dot = |reader: &mut Reader<'_>| {
-        let place = reader.number("an actor index")?;
-        let actor = usize::try_from(place).ok().and_then(|place| actors.get(place));
-        let unknown = CodecError::NotCanonical("an actor index is out of range");
-        Ok(Dot { actor: *actor.ok_or(unknown)?, count: reader.number("a count")? })
-    };
     let count = reader.count("siblings", SIBLING_MIN_BYTES)?;
     let mut siblings = room_for(count);
     for _ in 0..count {
-        let dot = dot(reader)?;
+        let (bytes, dot) = (reader.rest(), dot(reader, &actors)?);
+        let mut past = *reader;
+        if omit(Entry { dot, bytes }, &mut past) {
+            *reader = past;
+            continue;
+        }
         if siblings.last().is_some_and(|(last, _)| *last >= dot) {
             return Err(CodecError::NotCanonical("siblings are not in order"));
         }
@@ -109,7 +161,7 @@ pub(super) fn read_set(reader: &mut Reader<'_>) -> Result<SiblingSet, CodecError
     let (mut counts, mut before) = (Counts::new(), None::<Dot>);
     let number = reader.count("increments", RUN_MIN_BYTES)?;
     for _ in 0..number {
-        let first = dot(reader)?;
+        let first = dot(reader, &actors)?;
         let last = first.count.checked_add(reader.number("the length of a run")?);
         let last = last.ok_or(CodecError::NotCanonical("a run length overflows"))?;
         if first.count == 0 || before.is_some_and(|end| end >= first) {
@@ -125,6 +177,14 @@ pub(super) fn read_set(reader: &mut Reader<'_>) -> Result<SiblingSet, CodecError
     let set =
         SiblingSet::from_parts(context, siblings.into()).and_then(|set| set.with_counts(counts));
     set.ok_or(uncovered)
+}
+
+#[inline(always)]
+fn dot(reader: &mut Reader<'_>, actors: &[Actor]) -> Result<Dot, CodecError> {
+    let place = reader.number("an actor index")?;
+    let actor = usize::try_from(place).ok().and_then(|place| actors.get(place));
+    let unknown = CodecError::NotCanonical("an actor index is out of range");
+    Ok(Dot { actor: *actor.ok_or(unknown)?, count: reader.number("a count")? })
 }
 
 /// Reads a context, and gives its actors in their places.
