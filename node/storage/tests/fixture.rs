@@ -69,6 +69,10 @@ impl Rig {
             compression,
             ..StoreOptions::new(dir)
         };
+        Self::open_with(options)
+    }
+
+    fn open_with(options: StoreOptions) -> Rig {
         let (work, notes) = (Manual::new(), Arc::new(Notes::default()));
         let disk = Arc::new(RealDisk);
         let store = Store::open(options, disk, work.clone(), notes.clone()).unwrap();
@@ -222,4 +226,29 @@ fn a_store_of_version_1_opens_and_answers_as_it_did() {
     let now = rig.answers();
     let changed: Vec<_> = now.lines().zip(expected.lines()).filter(|(a, b)| a != b).collect();
     assert_eq!(changed, [("401 round 3", "401 absent")]);
+}
+
+/// `fixture/v2` has a table with a bucket filter, and a patch in its log.
+#[test]
+fn so_does_a_store_of_version_2() {
+    let large = |first: u16| Bytes::from_iter((first..first + 2_500).flat_map(u16::to_le_bytes));
+    let rare = TableKey::new(1 << 62, b"rare", b"key");
+    if let Some(dir) = std::env::var_os("KVASIR_WRITE_FIXTURE") {
+        let options = StoreOptions::new(Path::new(&dir).join("v2"));
+        let rig =
+            Rig::open_with(StoreOptions { block_bytes: 256, log_segment_bytes: 6_000, ..options });
+        (1..100).for_each(|number| rig.change(number, Change::Put(value(number, 0))));
+        rig.settle(rig.store.put(&rare, value(0, 0), Durability::Group)).unwrap();
+        rig.flush();
+        (0..2).for_each(|first| rig.change(0, Change::Put(large(first))));
+    }
+    let home = tempfile::tempdir().unwrap();
+    copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixture/v2"), home.path());
+    let rig = Rig::open(home.path(), Compression::Lz4);
+    assert_eq!(rig.read(rig.store.get(&key(0))), Ok(Some(large(1))));
+    for (bucket, keys) in [("bucket", 100), ("rare", 1)] {
+        let snapshot = rig.store.snapshot().of_bucket(bucket.into());
+        let chunk = rig.read(rig.store.scan(&snapshot, &TableKey::first_of(0), None, 999, 1 << 20));
+        assert_eq!(chunk.unwrap().entries.len(), keys);
+    }
 }

@@ -12,6 +12,7 @@
 //! next one exists; after a failed sync nothing is acknowledged or written again, for good;
 //! a full disk keeps the batch and tries it again, cut back to where it began.
 
+pub(crate) mod patch;
 pub(crate) mod record;
 pub(crate) mod replay;
 mod resync;
@@ -190,7 +191,7 @@ impl Log {
         self.append_record(from, Framing::Drop(to), durability)
     }
 
-    fn append_record(
+    pub(crate) fn append_record(
         self: &Arc<Self>,
         key: &TableKey,
         change: Framing<'_>,

@@ -17,6 +17,7 @@ pub(crate) const HEAD_BYTES: usize = 21;
 const PUT: u8 = 1;
 const ERASE: u8 = 2;
 const DROP: u8 = 3;
+const PATCH: u8 = 4;
 
 /// A change in the order of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +32,8 @@ pub(crate) struct Record {
 pub(crate) enum Logged {
     /// The key has these bytes.
     Put(Bytes),
+    /// The key has what this [patch](super::patch) makes of its last value.
+    Patch(Bytes),
     /// The key has nothing.
     Erase,
     /// Every key from this one up to and not including that one has nothing; `None`: to the end.
@@ -42,6 +45,8 @@ pub(crate) enum Logged {
 pub(crate) enum Framing<'a> {
     /// See [`Logged::Put`].
     Put(&'a [u8]),
+    /// See [`Logged::Patch`].
+    Patch(&'a [u8]),
     /// See [`Logged::Erase`].
     Erase,
     /// See [`Logged::Drop`].
@@ -57,6 +62,7 @@ impl<'a> Framing<'a> {
     fn kind(self) -> u8 {
         match self {
             Self::Put(_) => PUT,
+            Self::Patch(_) => PATCH,
             Self::Erase => ERASE,
             Self::Drop(_) => DROP,
         }
@@ -65,7 +71,7 @@ impl<'a> Framing<'a> {
     /// What stands behind the key.
     fn body(self) -> &'a [u8] {
         match self {
-            Self::Put(value) => value,
+            Self::Put(bytes) | Self::Patch(bytes) => bytes,
             Self::Erase => &[],
             // No key is empty, so an empty one can say "to the end".
             Self::Drop(to) => to.map_or(&[], TableKey::as_bytes),
@@ -122,7 +128,7 @@ pub(crate) fn framed_length(segment: &[u8], offset: usize) -> Option<usize> {
     let (body_bytes, kind) = (u32_at(head, 4) as usize, head[8]);
     let length = HEAD_BYTES.checked_add(body_bytes)?;
     let fits = offset.checked_add(length)? <= segment.len();
-    (matches!(kind, PUT | ERASE | DROP) && body_bytes >= 2 && fits).then_some(length)
+    (matches!(kind, PUT | ERASE | DROP | PATCH) && body_bytes >= 2 && fits).then_some(length)
 }
 
 /// Reads the record at `offset` of a segment's bytes; `None` if there is no sound one.
@@ -142,6 +148,7 @@ pub(crate) fn decode(segment: &Bytes, id: u64, offset: usize) -> Option<Found> {
     let rest = body.slice(2 + key_bytes..);
     let change = match kind {
         PUT => Logged::Put(rest),
+        PATCH => Logged::Patch(rest),
         ERASE => Logged::Erase,
         _ if rest.is_empty() => Logged::Drop(None),
         _ => Logged::Drop(Some(TableKey::from_encoded(rest).ok()?)),
@@ -161,6 +168,7 @@ mod tests {
             match &self.change {
                 Logged::Put(value) => Framing::Put(value),
                 Logged::Erase => Framing::Erase,
+                Logged::Patch(patch) => Framing::Patch(patch),
                 Logged::Drop(to) => Framing::Drop(to.as_ref()),
             }
         }

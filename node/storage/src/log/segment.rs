@@ -18,7 +18,7 @@ use crate::envelope::{self, FRAME_BYTES, Kind};
 use crate::error::IoFailure;
 use std::path::{Path, PathBuf};
 
-pub(super) const SEGMENT: Kind = Kind { magic: *b"KVLOG\0\0\n", version: 1 };
+pub(super) const SEGMENT: Kind = Kind { magic: *b"KVLOG\0\0\n", version: 2 };
 
 /// Bytes before the first record.
 pub(crate) const START: usize = FRAME_BYTES + 8;

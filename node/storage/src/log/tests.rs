@@ -282,10 +282,10 @@ fn a_damaged_head_before_sound_records_is_no_torn_tail() {
 #[test]
 fn a_newer_segment_is_refused_by_version() {
     let disk = disk();
-    let newer = crate::envelope::Kind { version: 2, ..segment::SEGMENT };
+    let newer = crate::envelope::Kind { version: 3, ..segment::SEGMENT };
     let head = crate::envelope::seal(&newer, 1, &1u64.to_le_bytes());
     disk.plant(&segment_path(Path::new(DIR), 1), &head);
-    assert!(matches!(replayed(&disk, 0), Err(OpenError::NewerVersion { found: 2, .. })));
+    assert!(matches!(replayed(&disk, 0), Err(OpenError::NewerVersion { found: 3, .. })));
 }
 
 #[test]

@@ -20,7 +20,7 @@ use crate::health::Health;
 use crate::key::TableKey;
 use crate::levels::{Levels, Tables};
 use crate::log::record::{Logged, Record};
-use crate::log::{Log, replay, salvage};
+use crate::log::{Log, patch, replay, salvage};
 use crate::maintenance::Maintenance;
 use crate::manifest::{self, Manifest};
 use crate::memtable::{Frozen, Memtable, Version, entry_bytes};
@@ -160,10 +160,10 @@ fn read_log(
     log_dir: &Path,
     floor: u64,
     memory: &mut Memory<'_>,
-    salvage: Option<&mut Found>,
+    mut salvage: Option<&mut Found>,
 ) -> Result<replay::Replayed, OpenError> {
     let apply = &mut |record| memory.apply(record);
-    let mut replayed = match salvage {
+    let mut replayed = match salvage.as_deref_mut() {
         None => replay::replay(disk, log_dir, floor, apply)?,
         Some(found) => {
             let (replayed, missing) = salvage::read(disk, log_dir, floor, apply)?;
@@ -173,6 +173,12 @@ fn read_log(
         }
     };
     memory.settle()?;
+    if let Some(last) = memory.unpatched.iter().max() {
+        let detail = format!("record {last} changes a value that cannot be read");
+        let found = salvage.ok_or_else(|| Damage { path: log_dir.into(), offset: 0, detail })?;
+        found.missing_to = found.missing_to.max(*last);
+        found.missing += memory.unpatched.len() as u64;
+    }
     replayed.next_id = numbers::first_after(replayed.next_id - 1, memory.options.draw);
     Ok(replayed)
 }
@@ -271,8 +277,10 @@ struct Memory<'a> {
     frozen: Vec<Arc<Frozen>>,
     /// Changes that are not applied yet, in the order of the log. With what they will add to the active
     /// memtable they are at most one memtable; they keep the segments that they come from in memory.
-    waiting: Vec<(TableKey, u64, Option<Bytes>)>,
+    waiting: Vec<Record>,
     waiting_bytes: usize,
+    /// The sequence numbers of patches whose base is missing.
+    unpatched: Vec<u64>,
     /// Tables in which a block that was needed is damaged or cannot be read.
     damaged: BTreeSet<TableId>,
 }
@@ -287,7 +295,18 @@ impl<'a> Memory<'a> {
         let active = Memtable::new(options.memtable_bytes);
         let (frozen, damaged) = (Vec::new(), BTreeSet::new());
         let (waiting, waiting_bytes) = (Vec::new(), 0);
-        Self { options, levels, ranges, observer, active, frozen, waiting, waiting_bytes, damaged }
+        Self {
+            options,
+            levels,
+            ranges,
+            observer,
+            active,
+            frozen,
+            waiting,
+            waiting_bytes,
+            unpatched: Vec::new(),
+            damaged,
+        }
     }
 
     fn old(&mut self, key: &TableKey) -> Result<Version, ReadError> {
@@ -333,19 +352,20 @@ impl<'a> Memory<'a> {
 
     fn apply(&mut self, record: Record) -> Result<(), OpenError> {
         let sequence = record.sequence;
-        let value = match record.change {
-            Logged::Put(value) => Some(value),
-            Logged::Erase => None,
+        let value_bytes = match &record.change {
+            Logged::Put(value) => value.len(),
+            Logged::Patch(patch) => patch::value_bytes(patch).unwrap_or(0),
+            Logged::Erase => 0,
             Logged::Drop(to) => {
                 self.settle()?;
-                let (key, to) = (copied(record.key), to.map(copied));
+                let (key, to) = (copied(record.key), to.clone().map(copied));
                 self.observer.dropped(&key, to.as_ref());
                 self.ranges = self.ranges.and(RangeDrop { sequence, from: key, to, at_ms: 0 });
                 return Ok(());
             }
         };
-        self.waiting_bytes += entry_bytes(&record.key, value.as_ref());
-        self.waiting.push((record.key, sequence, value));
+        self.waiting_bytes += entry_bytes(&record.key, None) + value_bytes;
+        self.waiting.push(record);
         let full = self.active.bytes() + self.waiting_bytes >= self.options.memtable_bytes;
         // Where nothing is looked up there is nothing to be gained by waiting.
         if full || !self.observer.looks() { self.settle() } else { Ok(()) }
@@ -356,10 +376,10 @@ impl<'a> Memory<'a> {
     fn settle(&mut self) -> Result<(), OpenError> {
         let mut waiting = std::mem::take(&mut self.waiting);
         self.waiting_bytes = 0;
-        let Some(last) = waiting.last().map(|(_, sequence, _)| *sequence) else { return Ok(()) };
-        waiting.sort_by(|one, other| one.0.cmp(&other.0));
-        for (key, sequence, value) in waiting.drain(..) {
-            self.change(key, sequence, value)?;
+        let Some(last) = waiting.last().map(|record| record.sequence) else { return Ok(()) };
+        waiting.sort_by(|one, other| one.key.cmp(&other.key));
+        for record in waiting.drain(..) {
+            self.change(record)?;
         }
         // Its memory is used again.
         self.waiting = waiting;
@@ -377,16 +397,23 @@ impl<'a> Memory<'a> {
         Ok(())
     }
 
-    fn change(
-        &mut self,
-        key: TableKey,
-        sequence: u64,
-        value: Option<Bytes>,
-    ) -> Result<(), OpenError> {
+    fn change(&mut self, Record { key, sequence, change }: Record) -> Result<(), OpenError> {
         // Copies: the record shares the memory of its whole segment.
-        let (key, value) = (copied(key), value.map(|value| Bytes::copy_from_slice(&value)));
-        let looks = self.observer.looks();
+        let (key, looks) =
+            (copied(key), self.observer.looks() || matches!(change, Logged::Patch(_)));
         let old = looks.then(|| self.old(&key)).transpose().map_err(as_open)?;
+        let value = match change {
+            Logged::Put(value) => Some(Bytes::copy_from_slice(&value)),
+            Logged::Patch(patch) => {
+                let base = old.as_ref().and_then(|old| Some((old.sequence, old.value.as_deref()?)));
+                let Some(value) = base.and_then(|base| patch::apply(base, &patch)) else {
+                    self.unpatched.push(sequence);
+                    return Ok(());
+                };
+                Some(value.into())
+            }
+            Logged::Erase | Logged::Drop(_) => None,
+        };
         self.active.insert(&key, sequence, value.as_ref(), 0);
         let old = old.and_then(|version| version.value);
         self.observer.changed(&key, old.as_deref(), value.as_deref());

@@ -1,8 +1,8 @@
 //! Opening what refuses to open: for a damaged commit log, or tables that cannot be read at all.
 //!
 //! A program of its own runs this, once, on a store that nobody serves. Damaged files get a name in
-//! `quarantine/`; every sound record of the log is kept, those behind the damage too, since a record is
-//! the whole value of its key; and unless the caller accepts the loss, what may be missing is marked as
+//! `quarantine/`; every sound record of the log is kept, those behind the damage too, unless it is
+//! a patch of a missing value; and unless the caller accepts the loss, what may be missing is marked as
 //! lost: the range of an unreadable table, and the whole key space up to the last missing sequence
 //! number, since nobody knows which keys the missing records changed. Reads there answer an error until
 //! the range is dropped and filled from replicas, so this replica never passes an old value off as the

@@ -7,7 +7,7 @@ use crate::durability::Durability;
 use crate::error::{ReadError, WriteError};
 use crate::key::TableKey;
 use crate::locks::{lock, shared};
-use crate::log::{Owner, record};
+use crate::log::{Owner, patch, record};
 use crate::maintenance::Lane;
 use crate::memtable::Version;
 use crate::ticket::Ticket;
@@ -347,7 +347,12 @@ impl Engine {
         let appended = {
             // Half of what follows would leave log, memory and observer at odds.
             let _watch = PanicWatch { health: &self.health, what: "applying a change" };
-            let appended = self.log.append(key, value.as_ref(), durability);
+            let appended = match old.and(value.as_ref()).and_then(|new| self.patch(key, new)) {
+                Some(patch) => {
+                    self.log.append_record(key, record::Framing::Patch(&patch), durability)
+                }
+                None => self.log.append(key, value.as_ref(), durability),
+            };
             let now_ms = self.now_ms.load(Ordering::Relaxed);
             let state = self.state.load();
             state.active.insert(key, appended.sequence, value.as_ref(), now_ms);
@@ -360,6 +365,13 @@ impl Engine {
         }
         self.schedule_log(appended.schedule);
         Ok(appended.durable)
+    }
+
+    /// Only against a version in the active memtable, which is in the log too: a replay should not depend on a table.
+    fn patch(&self, key: &TableKey, new: &[u8]) -> Option<Vec<u8>> {
+        let base =
+            (new.len() >= patch::VALUE_MIN_BYTES).then(|| self.state.load().active.get(key))??;
+        patch::between((base.sequence, &base.value?), new)
     }
 
     fn freeze_if_full(self: &Arc<Self>) {

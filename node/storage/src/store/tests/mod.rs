@@ -12,6 +12,7 @@ mod giving_way;
 mod model;
 mod observed;
 mod obsolete;
+mod patches;
 mod quarantine;
 mod random_crash;
 mod ranges;
