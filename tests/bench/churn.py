@@ -1,7 +1,8 @@
 """Disk, memory and latency under a steady stream of new keys with a TTL; for `tests/run bench churn`.
 
 Three nodes with one worker each get SETs of incompressible values at a fixed rate, synced and at quorum. Reclaim's waiting
-times are shortened to seconds. If it keeps up, all columns level off. Afterwards the load stops, and the disk should empty.
+times are shortened to seconds. If it keeps up, all columns level off. Then one node is killed: nothing is erased, but
+expired values should be freed. Last the load stops and the node returns, and the disk should empty.
 
 Every 10 ms one node is sent a pipeline. Latency counts from when a pipeline was due, so a stall delays all behind it.
 """
@@ -22,7 +23,7 @@ NODES, CONNECTIONS, TICK = 3, 48, 0.01
 # Port offsets of `kvasir dev`.
 ADMIN, REDIS = 200, 300
 SHORT_WAITS = ["reclaim.generation=5s", "reclaim.min_age=10s", "reclaim.pause=10s", "storage.flush_age=30s"]
-COLUMNS = ["Seconds", "SETs/s", "Erased/s", "Backlog, keys", "SSTables, MB", "Memory, MB", "CPU, cores", "p99, ms"]
+COLUMNS = ["Seconds", "SETs/s", "Erased/s", "Freed/s", "Backlog", "SSTables, MB", "Memory, MB", "CPU, cores", "p99, ms"]
 MB = 1_000_000
 
 
@@ -35,8 +36,14 @@ class Load:
 
     async def connection(self, number):
         args = self.args
-        reader, writer = await asyncio.open_connection("127.0.0.1", BASE_PORT + REDIS + number % NODES)
-        for tick in range(number, round(args.minutes * 60 / TICK), CONNECTIONS):
+        node, writer = None, None
+        for tick in range(number, round((args.minutes + args.down) * 60 / TICK), CONNECTIONS):
+            # Clients leave the last node shortly before it is killed.
+            wanted = number % (NODES - 1 if args.down and tick * TICK > args.minutes * 60 - 5 else NODES)
+            if wanted != node:
+                if writer:
+                    writer.close()
+                node, (reader, writer) = wanted, await asyncio.open_connection("127.0.0.1", BASE_PORT + REDIS + wanted)
             due = self.began + tick * TICK
             await asyncio.sleep(due - time.monotonic())
             writer.write(b"".join(self.command(f"session:{tick}:{key}") for key in range(self.per_tick)))
@@ -51,49 +58,59 @@ class Load:
         return b"*5\r\n" + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
 
 
-def metrics(server):
-    """Those without labels, and the resident memory, each as a list of its values on the nodes."""
-    nodes = (stat for pid, stat in server.processes() if int(pid) != server.process.pid)
-    found = {"resident": [int(stat[21]) * os.sysconf("SC_PAGE_SIZE") for stat in nodes]}
-    for node in range(NODES):
+def metrics():
+    """Those without labels, each as a list of its values on the nodes that are never killed."""
+    found = {}
+    for node in range(NODES - 1):
         with urllib.request.urlopen(f"http://127.0.0.1:{BASE_PORT + ADMIN + node}/metrics", timeout=60) as response:
             for name, value in re.findall(r"^(\w+) (\S+)$", response.read().decode(), re.MULTILINE):
                 found.setdefault(name, []).append(float(value))
     return found
 
 
-async def report(server, load, seconds):
-    """Prints a row for each period. Disk and memory are means over the nodes and the period."""
+async def report(load, seconds):
+    """Prints a row for each period. Disk, memory and CPU are means over the nodes and the period."""
     print(f"| {' | '.join(COLUMNS)} |\n{'|--:' * len(COLUMNS)}|")
-    period, erased, cpu_us = load.args.period, 0, server.processor_us()
+    period, last = load.args.period, metrics()
     for end in range(period, round(seconds) + 1, period):
         samples = []
         for sample in range(9, -1, -1):
             await asyncio.sleep(load.began + end - sample * period / 10 - time.monotonic())
-            samples.append(await asyncio.to_thread(metrics, server))
+            samples.append(await asyncio.to_thread(metrics))
 
         def mean(name, samples=samples):
             return statistics.mean(value for sample in samples for value in sample.get(name, [0]))
 
         latencies, load.latencies = sorted(load.latencies), []
-        before = erased, cpu_us
-        erased, cpu_us = statistics.mean(samples[-1]["kvasir_reclaim_erased_total"]), server.processor_us()
+        before, last = last, samples[-1]
+
+        def rate(name, before=before, last=last):
+            return (mean(name, [last]) - mean(name, [before])) / period
+
         cells = [
             f"{end}",
             f"{len(latencies) * load.per_tick / period:,.0f}",
-            f"{(erased - before[0]) / period:,.0f}",
+            f"{rate('kvasir_reclaim_erased_total'):,.0f}",
+            f"{rate('kvasir_reclaim_freed_total'):,.0f}",
             f"{mean('kvasir_reclaim_backlog_keys') * NODES:,.0f}",
             f"{mean('kvasir_storage_table_bytes') / MB:,.0f}",
-            f"{mean('resident') / MB:,.0f}",
-            f"{(cpu_us - before[1]) / period / 1e6:.2f}",
+            f"{mean('process_resident_memory_bytes') / MB:,.0f}",
+            f"{rate('process_cpu_seconds_total'):.2f}",
             f"{latencies[len(latencies) * 99 // 100] * 1000:.0f}" if latencies else "-",
         ]
         print(f"| {' | '.join(cells)} |", flush=True)
 
 
+async def outage(server, args):
+    if args.down:
+        for minutes, command in (args.minutes, "kill"), (args.down, "start"):
+            await asyncio.sleep(minutes * 60)
+            server.console(f"{command} {NODES - 1}")
+
+
 async def run(server, args):
-    load = Load(args)
-    await asyncio.gather(report(server, load, args.minutes * 60 + args.drain), *map(load.connection, range(CONNECTIONS)))
+    load, seconds = Load(args), (args.minutes + args.down) * 60 + args.drain
+    await asyncio.gather(report(load, seconds), outage(server, args), *map(load.connection, range(CONNECTIONS)))
 
 
 def main():
@@ -103,12 +120,13 @@ def main():
     parser.add_argument("--ttl", type=int, default=60, help="in seconds (default: 60)")
     parser.add_argument("--value-bytes", type=int, default=500, help="(default: 500)")
     parser.add_argument("--minutes", type=float, default=20, help="of load (default: 20)")
+    parser.add_argument("--down", type=float, default=5, help="further minutes of load with a node down (default: 5)")
     parser.add_argument("--drain", type=int, default=240, help="seconds to watch after the load (default: 240)")
     parser.add_argument("--period", type=int, default=60, help="seconds per row (default: 60)")
     parser.add_argument("--set", action="append", default=[], metavar="SECTION.KEY=VALUE", help="a setting for all nodes")
     args = parser.parse_args()
-    if min(args.rate, args.ttl, args.value_bytes, args.minutes, args.period) <= 0 or args.drain < 0:
-        parser.error("--drain must not be negative, and the other numbers must be positive")
+    if min(args.rate, args.ttl, args.value_bytes, args.minutes, args.period) <= 0 or min(args.drain, args.down) < 0:
+        parser.error("--drain and --down must not be negative, and the other numbers must be positive")
     # The cluster is in a session of its own and would survive the signal.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     with kvasir(args.kvasir, NODES, 1, "group", SHORT_WAITS + args.set) as server:

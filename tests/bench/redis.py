@@ -24,9 +24,9 @@ BASE_PORT = int(os.environ.get("KVASIR_BENCH_PORT", 18600))
 REDIS_PORT = BASE_PORT + 999
 BEFORE_BASE_PORT = BASE_PORT + 500
 TICK_US = 1_000_000 / os.sysconf("SC_CLK_TCK")
-LOAD = ["-h", "127.0.0.1", "-c", "50", "-d", "200", "-r"]
+LOAD = ["-h", "127.0.0.1", "-c", "50", "-r"]
 # Different keys of strings, and different fields and members: redis-benchmark puts all of them into one hash and one set.
-KEYS, PARTS = 1_000_000, 1_000
+KEYS, PARTS = 1_000_000, 10_000
 STRINGS, TYPES = ("set", "get"), ("incr", "hset", "sadd")
 # For each durability of Kvasir, the closest setting of Redis and Valkey, and of Kvrocks. Kvrocks has no periodic sync:
 # with `no` it leaves its write-ahead log to the kernel, which is slightly weaker.
@@ -150,8 +150,9 @@ def table(caption, header, rows):
 
 def ask(server, test, pipeline, requests):
     """Requests a second, the 99th percentile in milliseconds, and processor time of a request in microseconds."""
-    different = PARTS if test in TYPES else KEYS
-    command = ["redis-benchmark", "-p", str(server.port), *LOAD, str(different)]
+    # A hash is limited to 1 MiB.
+    different, value_bytes = (PARTS, 20) if test in TYPES else (KEYS, 200)
+    command = ["redis-benchmark", "-p", str(server.port), *LOAD, str(different), "-d", str(value_bytes)]
     command += ["-P", str(pipeline), "-n", str(requests), "-t", test]
     before = server.processor_us()
     lines = subprocess.run([*command, "--csv"], check=True, capture_output=True, text=True, timeout=300).stdout
