@@ -2,6 +2,7 @@
 //! Nothing acknowledged may be lost, and every node must serve in every mixed state.
 
 mod clients;
+mod flush;
 mod probes;
 
 use std::path::PathBuf;
@@ -13,9 +14,12 @@ use kvasir_tests::process::{Cluster, PATIENCE, run};
 use serde_json::{Value, json};
 
 use clients::Clients;
+use flush::Database;
 use probes::{Level, Probes};
 
 const OLD_VERSION: &str = "0.6.0";
+const FLUSHED_HALFWAY: Database = Database(8);
+const FLUSHED_LAST: Database = Database(9);
 
 #[derive(Clone, Copy, Debug)]
 enum Restart {
@@ -51,6 +55,8 @@ impl Rollout {
             settings["mode"] = "redis".into();
             declare(&cluster, &format!("redis-{}", level.database()), &settings).await;
         }
+        FLUSHED_HALFWAY.fill(&cluster).await;
+        FLUSHED_LAST.fill(&cluster).await;
         let clients = Clients::start(&cluster, sloppy).await;
         Self { cluster, clients, probes: Probes::default(), started: Instant::now() }
     }
@@ -68,9 +74,11 @@ impl Rollout {
                     self.assert_counted(counter, 0..node).await;
                     self.assert_counted(counter, node..nodes).await;
                 }
+                FLUSHED_HALFWAY.count_and_flush(&self.cluster).await;
             }
             self.restart(node, Restart::Upgrade).await;
         }
+        FLUSHED_LAST.count_and_flush(&self.cluster).await;
         self.probes.read_all(&self.cluster).await;
         self.clients.finish(&self.cluster).await;
     }
