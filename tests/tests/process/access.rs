@@ -104,6 +104,11 @@ impl Clients {
     }
 }
 
+async fn metrics_name_the_bucket(cluster: &Cluster) -> bool {
+    let page = cluster.admin(0, Method::GET, "/metrics", None).await.expect("a response");
+    page.text().contains("bucket=\"cart\"")
+}
+
 fn file(dir: &Path) -> Rules {
     Rules(dir.join("access.yaml"))
 }
@@ -133,9 +138,11 @@ fn a_cluster_is_closed_under_load_and_a_revoked_token_is_refused_soon() {
         let before = anonymous(&cluster).await;
         clients.go_on(200).await;
         assert_eq!(anonymous(&cluster).await, before, "everybody shows a token");
+        assert!(metrics_name_the_bucket(&cluster).await);
 
         rules.say(&old, "");
         until_all_answer(&cluster, None, 401).await;
+        assert!(!metrics_name_the_bucket(&cluster).await);
         clients.go_on(200).await;
         clients.stop.set(true);
         for task in tasks {

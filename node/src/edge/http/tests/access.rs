@@ -53,6 +53,7 @@ fn each_user_does_what_the_file_says() {
             ("GET", "/v1/kv/other/a", "", [401, 403, 403, 403, 404]),
             ("PUT", "/v1/buckets/cart", "", [401, 403, 403, 200, 200]),
             ("GET", "/v1/buckets/cart", "", [401, 200, 403, 403, 200]),
+            ("POST", "/v1/buckets/cart/clear", "", [401, 403, 403, 403, 200]),
             ("GET", "/", "", [200; 5]),
         ] {
             for (token, status) in ["", shop, log, boss, admin].into_iter().zip(expected) {
