@@ -86,7 +86,8 @@ async fn cluster(seed: u64, sets: &[&str]) -> Rc<Sim> {
 #[ignore = "long simulation: tests/run slow"]
 fn three_times_what_a_cluster_can_do_leaves_it_doing_what_it_can() {
     run(async {
-        let sim = cluster(91, &["http.requests_max=128"]).await;
+        // A round of anti-entropy raises the p99, and would fall into only one of the two periods that are compared.
+        let sim = cluster(91, &["http.requests_max=128", "repair.interval=1h"]).await;
         let (volley, client) = (volley(&sim), || sim.client(10 * SECOND));
         let peak = peak(&sim, &volley, 24).await;
         let going = Rc::new(Cell::new(true));
