@@ -15,7 +15,7 @@ pub const VALUE_DEFAULT_MAX_BYTES: usize = 1024 * 1024;
 /// The value limit can never be configured above this, in bytes.
 pub const VALUE_HARD_MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// Bytes up to which clients may add to a hash or a set: each write of a part writes all of it again.
+/// Bytes up to which clients may add to a hash or a set: each write of a part copies all of it in memory.
 pub const PARTS_MAX_BYTES: usize = 1024 * 1024;
 
 /// Longest content type kept with a value, in bytes.

@@ -36,7 +36,7 @@
 //!   they have exactly that row as a spent one, not that they hold the same set: this stays true while clients
 //!   write, so contexts of busy keys stay short too. Rows under the tag of a running owner stay: its next write
 //!   counts on from them, and every owner refuses to lose its own.
-//! - While a member is down nothing is erased, and the backlog is only counted. `kvasir status`,
+//! - While a member is down nothing is erased; only expired values are freed (`version/expiry.rs`). `kvasir status`,
 //!   `load.reclaim.heldUpBy` and `kvasir_reclaim_held_up` say which member it is and why. Replacing it ends that.
 //!
 //! Every member must have told until when it held copies, not only those that stand in, so that nobody erases before
