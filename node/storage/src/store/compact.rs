@@ -13,6 +13,7 @@ use crate::maintenance::Lane;
 use crate::spans::Spans;
 use crate::table::{TableError, TableId, TableMeta};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 fn rewrite((level, id): (usize, TableId)) -> Choice {
@@ -112,8 +113,10 @@ impl Engine {
         let choice = self.sweep(&levels, ranges.settled()).or_else(|| self.choice(&levels));
         let Some(choice) = choice else { return Ok(()) };
         let mut written = Vec::new();
-        self.carry_out(&levels, &choice, ranges.settled(), &mut written)
-            .map_err(|error| self.give_up(&written, error))?;
+        self.compaction_input.store(choice.bytes, Ordering::Relaxed);
+        let done = self.carry_out(&levels, &choice, ranges.settled(), &mut written);
+        self.compaction_input.store(0, Ordering::Relaxed);
+        done.map_err(|error| self.give_up(&written, error))?;
         self.figures.compactions.add(1);
         Ok(())
     }

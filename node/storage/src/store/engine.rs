@@ -69,6 +69,8 @@ pub(crate) struct Engine {
     pub(crate) next_file: AtomicU64,
     pub(crate) flushing: Mutex<Flushing>,
     pub(crate) compacting: AtomicBool,
+    /// Input bytes of the running compaction, for the write throttle.
+    pub(crate) compaction_input: AtomicU64,
     /// The levels changed since it was last asked whether anything is to be merged.
     pub(crate) merge_check_due: AtomicBool,
     /// Tables in which damage was met, or a place that cannot be read: they are left alone until they

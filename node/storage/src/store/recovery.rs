@@ -74,7 +74,6 @@ pub(crate) fn open(
         torn_bytes: replayed.torn_bytes,
         orphans_removed,
     };
-    let scrubbing = Scrubbing::load(&*disk, &options.dir);
     let Memory { active, frozen, ranges, damaged, .. } = memory;
     let state = State { active, frozen, levels: Arc::new(levels), ranges: Arc::new(ranges) };
     let health = Arc::new(Health::default());
@@ -83,6 +82,7 @@ pub(crate) fn open(
     let log = Log::new(disk.clone(), log_dir, segment_bytes, health.clone(), last, next_id, closed);
     log.release(floor);
     let engine = Arc::new(Engine {
+        scrubbing: Mutex::new(Scrubbing::load(&*disk, &options.dir)),
         tables_dir,
         disk,
         maintenance,
@@ -102,10 +102,10 @@ pub(crate) fn open(
         edit: Mutex::new(manifest),
         flushing: Mutex::new(Flushing::starting_at(floor)),
         compacting: AtomicBool::new(false),
+        compaction_input: AtomicU64::new(0),
         merge_check_due: AtomicBool::new(true),
         damaged: Mutex::new(damaged),
         quarantines: Mutex::default(),
-        scrubbing: Mutex::new(scrubbing),
         compact_after_ms: AtomicU64::new(0),
         merges_fail: ArcSwapOption::empty(),
         now_ms: AtomicU64::new(0),

@@ -24,6 +24,9 @@ const RECORD_MAX_BYTES: usize = 256 << 20;
 const GATHER_LOOKS: u32 = 3;
 const GATHER: Duration = Duration::from_micros(100);
 
+/// Most pieces of background work for which one large write holds up the next.
+const DEBT_PIECES: i64 = 16;
+
 /// While merges fail for another reason than space, level 0 may have so many times the tables at which
 /// updates otherwise wait.
 const LEVEL0_STOPS: usize = 8;
@@ -204,6 +207,7 @@ impl Engine {
             level0: if stuck { 0 } else { level0 },
             level0_tables: self.options.level0_tables,
             level0_stop: self.options.level0_stop,
+            compaction_bytes: self.compaction_input.load(Ordering::Relaxed),
         })
     }
 
@@ -216,7 +220,9 @@ impl Engine {
         if let Admission::PerPiece(bytes) = self.admission() {
             let bytes = bytes as i64;
             let left = self.credit.load(Ordering::Relaxed);
-            self.credit.store((left + bytes).clamp(bytes / 2, 2 * bytes), Ordering::Relaxed);
+            // A value larger than the allowance is paid off over several pieces.
+            self.credit
+                .store((left + bytes).clamp(-DEBT_PIECES * bytes, 2 * bytes), Ordering::Relaxed);
         }
         if self.stalled_now.load(Ordering::Acquire) > 0 {
             self.admit_stalled();

@@ -11,6 +11,8 @@ use crate::disk::PIECE_BYTES;
 const MOST: u64 = 4;
 /// Let in at the end, as a part of each byte of background work.
 const LEAST_PART: u64 = 4;
+/// The same beside a compaction that is much larger than the room left in level 0.
+const TRICKLE_PART: u64 = 256;
 
 /// How far behind the background is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +27,8 @@ pub(crate) struct Load {
     pub(crate) level0: usize,
     pub(crate) level0_tables: usize,
     pub(crate) level0_stop: usize,
+    /// Input size of the running compaction; 0 without one.
+    pub(crate) compaction_bytes: u64,
 }
 
 /// What may enter.
@@ -46,14 +50,25 @@ pub(crate) fn admission(load: &Load) -> Admission {
         false => 0,
     };
     let slow = (load.level0_tables + load.level0_stop).div_ceil(2);
-    match memory.max(percent(load.level0, slow, load.level0_stop)) {
+    let level0 = percent(load.level0, slow, load.level0_stop);
+    match memory.max(level0) {
         0 => Admission::Free,
         100.. => Admission::Stop,
         behind => {
             let most = PIECE_BYTES * MOST * (100 - behind) / 100;
-            Admission::PerPiece(most.max(PIECE_BYTES / LEAST_PART))
+            let bytes = most.max(PIECE_BYTES / LEAST_PART);
+            Admission::PerPiece(if level0 > 0 { bytes.min(sustainable(load)) } else { bytes })
         }
     }
+}
+
+/// Level 0 gains no room until the running compaction ends, so what is left is spread over all of that. The rate falls
+/// with the room, which leaves about a third of it for the next compaction.
+fn sustainable(load: &Load) -> u64 {
+    let tables = load.level0_stop.saturating_sub(load.level0 + load.frozen);
+    let room = tables.saturating_mul(load.active_max).saturating_sub(load.active) as u64;
+    let pieces = load.compaction_bytes.div_ceil(PIECE_BYTES);
+    room.checked_div(pieces).unwrap_or(u64::MAX).max(PIECE_BYTES / TRICKLE_PART)
 }
 
 /// How much of the way from `start` (exclusive) to `end` is gone.
@@ -76,6 +91,7 @@ mod tests {
         level0: 4,
         level0_tables: 4,
         level0_stop: 16,
+        compaction_bytes: 0,
     };
 
     fn all(loads: impl Iterator<Item = Load>) -> Vec<u64> {
@@ -97,6 +113,23 @@ mod tests {
             assert!(steps[..free].iter().all(|step| *step == u64::MAX), "{steps:?}");
             assert!(steps[free] < u64::MAX && steps[free] > 2 * PIECE_BYTES, "{steps:?}");
             assert!(steps[longest - 1] > 0 && steps[longest] == 0, "{steps:?}");
+        }
+    }
+
+    #[test]
+    fn writes_continue_throughout_a_large_compaction() {
+        for (active_max, compaction_bytes) in [(4 << 20, 800 << 20), (32 << 20, 4 << 30)] {
+            let mut load =
+                Load { frozen: 0, active: 0, active_max, level0: 11, compaction_bytes, ..CALM };
+            for piece in 0..compaction_bytes / PIECE_BYTES {
+                let Admission::PerPiece(bytes) = admission(&load) else {
+                    panic!("stopped at piece {piece}")
+                };
+                load.active += bytes as usize;
+                load.level0 += load.active / active_max;
+                load.active %= active_max;
+            }
+            assert_eq!(load.level0, 14, "most of the room is used");
         }
     }
 
