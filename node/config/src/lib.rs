@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 pub use load::{ConfigError, load, parse};
 pub use security::{AccessConfig, TlsConfig, TlsLevel};
 pub use units::{Duration, Size};
-pub use users::{parse_users, read_users};
+pub use users::{AccessFile, UserEntry, parse_users, read_users};
 
 /// The annotated file with every default.
 pub const EXAMPLE: &str = include_str!("../../config.example.yaml");

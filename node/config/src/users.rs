@@ -5,7 +5,8 @@ use std::path::Path;
 
 use kvasir_core::access::token::{SecretHash, is_name};
 use kvasir_core::access::{Cluster, Grant, Rights, Rules, User};
-use serde::Deserialize;
+use kvasir_core::admin_api::AccessStatus;
+use serde::{Deserialize, Serialize};
 
 use crate::ConfigError;
 
@@ -14,29 +15,34 @@ const ANONYMOUS: &str = "anonymous";
 /// Largest file: some ten thousand users.
 const FILE_MAX_BYTES: u64 = 4 << 20;
 
-#[derive(Deserialize)]
+/// The contents of an access file, for programs that generate one.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Written {
-    users: BTreeMap<String, WrittenUser>,
+pub struct AccessFile {
+    /// By name.
+    pub users: BTreeMap<String, UserEntry>,
 }
 
-#[derive(Default, Deserialize)]
+/// One user of an [`AccessFile`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-struct WrittenUser {
+pub struct UserEntry {
     tokens: Vec<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     certificate: bool,
     grants: Vec<WrittenGrant>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     cluster: Option<WrittenCluster>,
 }
 
-#[derive(Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct WrittenGrant {
     bucket: String,
     may: Vec<WrittenRight>,
 }
 
-#[derive(Clone, Copy, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum WrittenRight {
     Read,
@@ -44,7 +50,7 @@ enum WrittenRight {
     Admin,
 }
 
-#[derive(Clone, Copy, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum WrittenCluster {
     None,
@@ -78,42 +84,57 @@ pub fn parse_users(path: &Path, text: &str) -> Result<Rules, ConfigError> {
 }
 
 fn rules(text: &str) -> Result<Rules, String> {
-    const FORM: &str =
-        "try: users: {shop: {tokens: [sha256:...], grants: [{bucket: cart, may: [read, write]}]}}";
-    // Nobody would be let in, and a file that is being written is empty for a moment.
-    if text.trim().is_empty() {
-        return Err(format!("the file is empty. {FORM}"));
-    }
-    // Without the lines around it: this goes into logs, and one of them may hold a token that was pasted by mistake.
-    let written: Written =
-        serde_yaml::from_str(text).map_err(|e| format!("{}. {FORM}", e.without_snippet()))?;
-    let (mut users, mut anonymous) = (Vec::new(), None);
-    for (name, written) in written.users {
-        if name == ANONYMOUS {
-            anonymous = Some(nobody(written)?);
-        } else {
-            users.push(user(name, written)?);
+    Ok(AccessFile::parse(text)?.rules()?.with_fingerprint(AccessStatus::fingerprint(text)))
+}
+
+impl AccessFile {
+    /// Reads the syntax; [`Self::rules`] checks the contents.
+    ///
+    /// # Errors
+    /// The line or the field, and the way out.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        const FORM: &str = "try: users: {shop: {tokens: [sha256:...], grants: [{bucket: cart, may: [read, write]}]}}";
+        // Nobody would be let in, and a file that is being written is empty for a moment.
+        if text.trim().is_empty() {
+            return Err(format!("the file is empty. {FORM}"));
         }
+        // Without the lines around it: this goes into logs, and one of them may hold a token that was pasted by mistake.
+        serde_yaml::from_str(text).map_err(|e| format!("{}. {FORM}", e.without_snippet()))
     }
-    let anonymous = match anonymous {
-        Some(anonymous) => anonymous,
-        None => nobody(WrittenUser::default())?,
-    };
-    Ok(Rules::new(users, anonymous))
+
+    /// The rules that it states.
+    ///
+    /// # Errors
+    /// The invalid field, and the way out.
+    pub fn rules(self) -> Result<Rules, String> {
+        let (mut users, mut anonymous) = (Vec::new(), None);
+        for (name, written) in self.users {
+            if name == ANONYMOUS {
+                anonymous = Some(nobody(written)?);
+            } else {
+                users.push(user(name, written)?);
+            }
+        }
+        let anonymous = match anonymous {
+            Some(anonymous) => anonymous,
+            None => nobody(UserEntry::default())?,
+        };
+        Ok(Rules::new(users, anonymous))
+    }
 }
 
 /// Whoever shows nothing. Unless the file says otherwise they may look at the state of the cluster, as without a file:
 /// probes, the operator and `kvasir status` do.
-fn nobody(written: WrittenUser) -> Result<User, String> {
+fn nobody(written: UserEntry) -> Result<User, String> {
     if !written.tokens.is_empty() || written.certificate {
         let why = "is reserved for unauthenticated clients and cannot have tokens or a certificate";
         return Err(format!("users.{ANONYMOUS}: {why}. try: another name"));
     }
     let cluster = written.cluster.or(Some(WrittenCluster::View));
-    user(ANONYMOUS.to_owned(), WrittenUser { cluster, ..written })
+    user(ANONYMOUS.to_owned(), UserEntry { cluster, ..written })
 }
 
-fn user(name: String, written: WrittenUser) -> Result<User, String> {
+fn user(name: String, written: UserEntry) -> Result<User, String> {
     if !is_name(&name) {
         let name = name.escape_debug();
         return Err(format!(

@@ -6,8 +6,8 @@ use std::time::Duration;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use kvasir_core::admin_api::{
-    ActorName, DiskDamage, DocumentAnswer, Liveness, NodeStatus, OperationKind, OperationRequest,
-    ReplicaRead, ReplicaSibling, Status, Verdict,
+    AccessStatus, ActorName, DiskDamage, DocumentAnswer, Liveness, NodeStatus, OperationKind,
+    OperationRequest, ReplicaRead, ReplicaSibling, Status, Verdict,
 };
 use kvasir_core::gossip::NotServing;
 use kvasir_core::id::NodeId;
@@ -55,6 +55,7 @@ pub fn status(status: &Status, colour: bool) -> String {
         ));
     }
     parts.extend(of_nodes(status));
+    parts.extend(status.access.iter().flat_map(access_warnings));
     let reclaim = status.nodes.iter().filter_map(|node| node.load.as_ref()?.reclaim.as_ref());
     for held in reclaim.flat_map(|reclaim| &reclaim.held_up_by) {
         parts.push(format!(
@@ -97,7 +98,9 @@ fn of_nodes(status: &Status) -> Vec<String> {
             ));
         }
     }
-    for (node, why) in status.nodes.iter().filter_map(|node| Some((node, node.not_serving?))) {
+    // Gossip keeps the last state of a node that has stopped.
+    let running = status.nodes.iter().filter(|node| node.liveness.is_up());
+    for (node, why) in running.filter_map(|node| Some((node, node.not_serving?))) {
         let why = match why {
             NotServing::NeedsRebuild => {
                 "needs a rebuild because its volume was rolled back or lost its data"
@@ -113,6 +116,19 @@ fn of_nodes(status: &Status) -> Vec<String> {
         ));
     }
     parts
+}
+
+fn access_warnings(access: &AccessStatus) -> impl Iterator<Item = String> {
+    let open = access.anonymous.then_some(match access.file {
+        None => "  access is open: anyone who reaches a client port can read and write all data",
+        Some(_) => {
+            "  access is partly open: the user `anonymous` can reach data without credentials"
+        }
+    });
+    let stale = access.reload_failed.then_some(
+        "  the access file is invalid and an older one is in effect: see this node's log",
+    );
+    open.into_iter().chain(stale).map(str::to_owned)
 }
 
 fn painted(line: &str, verdict: Verdict, colour: bool) -> String {
@@ -497,6 +513,37 @@ DM  cccccccc  dev-2    z     dc1  33.3%      -        -  127.0.0.1:8102  127.0.0
 next: node cccccccc is down for 1 m: start it again on dev-2"
         );
         assert!(super::status(&status, true).starts_with("\u{1b}[33mDEGRADED"));
+    }
+
+    fn rendered(nodes: &[NodeStatus], access: &serde_json::Value) -> String {
+        let status = json!({
+            "safety": {"verdict": "safe", "sentence": ""}, "answeredBy": N[0], "serverVersion": "0.7.0",
+            "partitions": kvasir_core::admin_api::PartitionHealth::default(), "nodes": nodes, "access": access,
+        });
+        super::status(&serde_json::from_value(status).unwrap(), false)
+    }
+
+    #[test]
+    fn a_removed_node_is_called_running_only_while_it_runs() {
+        for (liveness, runs) in [("alive", true), ("down", false)] {
+            let removed = NodeStatus {
+                member: None,
+                not_serving: Some(NotServing::NotMember),
+                ..node(1, liveness)
+            };
+            assert_eq!(rendered(&[removed], &json!(null)).contains("is running"), runs);
+        }
+    }
+
+    #[test]
+    fn status_warns_of_open_access_and_of_an_invalid_access_file() {
+        let said = |file: Option<&str>, anonymous: bool, failed: bool| {
+            rendered(&[], &json!({"file": file, "anonymous": anonymous, "reloadFailed": failed}))
+        };
+        assert!(said(None, true, false).contains("access is open"));
+        assert!(said(Some("f"), true, false).contains("access is partly open"));
+        assert!(said(Some("f"), false, true).contains("access file is invalid"));
+        assert!(!said(Some("f"), false, false).contains("access"));
     }
 
     #[test]

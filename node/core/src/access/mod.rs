@@ -119,6 +119,12 @@ impl User {
         Self { name: name.to_owned(), grants, cluster: Cluster::Operate, ..Self::default() }
     }
 
+    /// Whether it has any permission on any data. Operating the cluster includes reading replicas.
+    pub fn reaches_data(&self) -> bool {
+        self.cluster == Cluster::Operate
+            || self.grants.iter().any(|grant| grant.may != Rights::NONE)
+    }
+
     /// Which of the wanted rights it does not have in a bucket.
     pub fn lacks(&self, bucket: &[u8], wanted: Rights) -> Rights {
         let fitting = self.grants.iter().filter(|grant| grant.fits(bucket));
@@ -131,13 +137,25 @@ impl User {
 pub struct Rules {
     users: BTreeMap<String, Arc<User>>,
     anonymous: Arc<User>,
+    fingerprint: String,
 }
 
 impl Rules {
     /// `anonymous` is whoever shows nothing. Of two users with one name the later one counts.
     pub fn new(users: impl IntoIterator<Item = User>, anonymous: User) -> Self {
         let users = users.into_iter().map(|user| (user.name.clone(), Arc::new(user)));
-        Self { users: users.collect(), anonymous: Arc::new(anonymous) }
+        Self { users: users.collect(), anonymous: Arc::new(anonymous), fingerprint: String::new() }
+    }
+
+    /// Records which file these rules came from.
+    #[must_use]
+    pub fn with_fingerprint(self, fingerprint: String) -> Self {
+        Self { fingerprint, ..self }
+    }
+
+    /// The fingerprint of their file.
+    pub fn fingerprint(&self) -> &str {
+        &self.fingerprint
     }
 
     /// Whoever shows nothing.

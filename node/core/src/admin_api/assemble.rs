@@ -59,6 +59,7 @@ impl Answering<'_> {
             cluster: self.ring.map(|ring| cluster(ring, &heard)),
             partitions,
             tls: None,
+            access: None,
             shared_machines: self
                 .ring
                 .map(|ring| SharedMachine::all(ring.document()))

@@ -41,8 +41,8 @@ pub use repair::{
 pub use replica::{ActorName, DotName, ReplicaRead, ReplicaSibling, VersionRow};
 pub use sharing::SharedMachine;
 pub use status::{
-    ClusterStatus, DefaultsStatus, DiskDamage, HandoffLoad, HeldUp, Liveness, NodeLoad, NodeStatus,
-    PressureLoad, ReclaimLoad, Status, TlsStatus,
+    AccessStatus, ClusterStatus, DefaultsStatus, DiskDamage, HandoffLoad, HeldUp, Liveness,
+    NodeLoad, NodeStatus, PressureLoad, ReclaimLoad, Status, TlsStatus,
 };
 
 #[cfg(test)]

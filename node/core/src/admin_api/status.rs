@@ -40,6 +40,29 @@ pub struct Status {
     /// What the answering node encrypts by; none where all its connections are plain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsStatus>,
+    /// Access control on the answering node. Nodes before 0.7 do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access: Option<AccessStatus>,
+}
+
+/// The access rules in effect on a node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct AccessStatus {
+    /// Fingerprint of the loaded access file; absent if there is none, so that the node is open.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file: Option<String>,
+    /// Whether clients without credentials can reach any data.
+    pub anonymous: bool,
+    /// Whether the file on disk is invalid, so that an older one is in effect.
+    pub reload_failed: bool,
+}
+
+impl AccessStatus {
+    /// The fingerprint of an access file with this text.
+    pub fn fingerprint(text: &str) -> String {
+        TlsStatus::mark_of(text)
+    }
 }
 
 /// The certificates of the answering node.

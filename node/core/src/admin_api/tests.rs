@@ -233,6 +233,7 @@ fn status() -> Status {
         partitions,
         shared_machines: vec![],
         tls: None,
+        access: None,
         nodes: vec![NodeStatus {
             usage: None,
             id: node(1),

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use kvasir_core::access::token::Token;
 use kvasir_core::access::{Rules, User};
+use kvasir_core::admin_api::AccessStatus;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
@@ -93,6 +94,16 @@ impl Proofs {
     /// Whether the rules in force are older than their file.
     pub fn is_stale(&self) -> bool {
         self.is_stale.load(Ordering::Relaxed)
+    }
+
+    /// The rules in effect, for `GET /v1/status`.
+    pub fn status(&self) -> AccessStatus {
+        let rules = self.rules();
+        AccessStatus {
+            file: (!self.is_open()).then(|| rules.fingerprint().to_owned()),
+            anonymous: self.is_open() || rules.anonymous().reaches_data(),
+            reload_failed: self.is_stale(),
+        }
     }
 
     fn rules(&self) -> Arc<Rules> {

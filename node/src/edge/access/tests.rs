@@ -80,3 +80,21 @@ fn without_a_configured_token_nothing_opens_it() {
         assert_eq!(ask(&closed, &["Bearer "]), Err(Reason::TokenRefused));
     }
 }
+
+#[test]
+fn the_status_identifies_the_access_file_in_effect() {
+    use kvasir_core::admin_api::AccessStatus;
+
+    assert_eq!(
+        Proofs::new(None, false).status(),
+        AccessStatus { anonymous: true, ..AccessStatus::default() }
+    );
+    let proofs = Proofs::new(Some(Rules::default()), false);
+    for (text, anonymous) in
+        [("users: {}", false), ("users: {anonymous: {grants: [{bucket: a, may: [read]}]}}", true)]
+    {
+        proofs.replace_rules(crate::config::parse_users("access.yaml".as_ref(), text).unwrap());
+        let file = Some(AccessStatus::fingerprint(text));
+        assert_eq!(proofs.status(), AccessStatus { file, anonymous, reload_failed: false });
+    }
+}

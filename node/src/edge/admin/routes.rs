@@ -136,7 +136,11 @@ impl<B: AdminBackend> Admin<B> {
             (_, routes::LIVEZ) => Ok(probe(&backend.livez(), flag("verbose")?)),
             (_, routes::READYZ) => Ok(probe(&backend.readyz(), flag("verbose")?)),
             (_, routes::STARTUPZ) => Ok(probe(&backend.startupz(), flag("verbose")?)),
-            (_, routes::STATUS) => Ok(json(&patient(backend.status(flag("usage")?)).await?)),
+            (_, routes::STATUS) => {
+                let mut status = patient(backend.status(flag("usage")?)).await?;
+                status.access = Some(self.access.proofs().status());
+                Ok(json(&status))
+            }
             (_, routes::METRICS) => {
                 no_query(head.uri.query())?;
                 metrics_page(backend.as_ref(), |bucket| {

@@ -105,6 +105,7 @@ impl AdminBackend for Fixed {
             partitions,
             shared_machines: vec![],
             tls: None,
+            access: None,
             nodes: vec![],
             operations: vec![],
         };
