@@ -35,6 +35,12 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="BackupOverdue")].status
       name: Overdue
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Valid")].status
+      name: Valid
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Degraded")].status
+      name: Degraded
+      type: string
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -188,11 +194,15 @@ spec:
             - message: "cluster cannot change: create another KVBackupSchedule"
               rule: self.cluster == oldSelf.cluster
           status:
+            default:
+              observedGeneration: -1
             description: Observed state of the backup schedule.
             properties:
               conditions:
                 default: []
-                description: The conditions `Valid` and `BackupOverdue`.
+                description: >-
+                  The conditions `Valid`, `BackupOverdue` and `Degraded`, which is true while a
+                  backup cannot start.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API

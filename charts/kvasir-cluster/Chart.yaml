@@ -7,3 +7,6 @@ appVersion: 0.7.0
 # Older versions reject the CRD: its validation rules exceed their cost budget.
 kubeVersion: ">=1.30.0-0"
 keywords: [kvasir, database, key-value]
+annotations:
+  # The default of spec.image.
+  kvasir.dev/image: localhost/kvasir:dev

@@ -7,13 +7,22 @@ annotations: {}
 # spec.storage.retention says otherwise.
 keep: false
 
+# Set to true to require TLS and tokens from clients, open the Redis port, and create the KVUser NAME-app with the
+# connection Secret NAME-app. An upgrade that omits this value keeps it. false removes that user and the Redis port,
+# but opening the cluster also takes spec.unauthenticated=true.
+secure: null
+
+# `grants` and `token` of that KVUser. By default it may read and write all buckets. An upgrade keeps what it omits.
+app: {}
+
 # The KVCluster spec; `kubectl explain kvcluster.spec` lists the fields. Keep your values in a file and pass it to
 # every upgrade (-f my-values.yaml): omitted values revert to the defaults here.
 #
-# On install, the chart fills in clusterName (the KVCluster's name), image (localhost/kvasir:dev, as built in the README;
-# no image is published), storage.size (20Gi) and tls (operator-managed certificates). An upgrade that omits
-# clusterName, storage.size, storage.storageClassName, replication, ring or tls keeps the cluster's current value,
-# because these cannot be reverted.
+# On install, the chart fills in clusterName (the KVCluster's name), image (see Chart.yaml), storage.size (20Gi) and
+# tls (operator-managed certificates). An upgrade keeps the cluster's current value where omitting it
+# - could not be reverted: clusterName, storage.size, storage.storageClassName, replication, ring
+# - would lower security: access, tls, tls.clients, networkPolicy.clients, networkPolicy.metrics,
+#   clientService.loadBalancerSourceRanges
 # Tools that use `helm template`, such as Argo CD, cannot read the current values: set all of these explicitly.
 spec:
   # An upgrade keeps a count set by `kubectl scale` or an autoscaler until you change this value.

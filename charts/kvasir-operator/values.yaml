@@ -1,4 +1,4 @@
-# Image of the operator. No image is published; the default is the one built in the README.
+# Image of the operator. A packaged chart defaults to that of its release, a checkout to the one built in the README.
 image:
   repository: localhost/kvasir-operator
   # The chart's appVersion when empty.
@@ -6,7 +6,7 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# The CRDs KVCluster, KVBackup and KVBackupSchedule, shared by all releases in a Kubernetes cluster.
+# Kvasir's CRDs, shared by all releases in a Kubernetes cluster.
 crds:
   # Install and upgrade the CRDs with this release, unless another release or kubectl installed them.
   install: true

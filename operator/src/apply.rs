@@ -4,8 +4,10 @@
 //! Whatever takes something away reads it live first and names its UID in the request, so that a
 //! step planned on what is no longer true does nothing and ends in [`ApplyError::Changed`].
 
+mod buckets;
 mod certify;
 mod jobs;
+mod secrets;
 mod status;
 
 use std::sync::Arc;
@@ -175,6 +177,12 @@ impl Hands {
                 let what = (&**change, *at);
                 self.write_certificates(cluster, (secret, instead_of), source, what, &words).await
             }
+            Step::WriteAccess { secret, instead_of, data } => {
+                self.put_secret((secret, instead_of), data.clone(), &words).await
+            }
+            Step::OwnSecret { name, uid, owned } => {
+                self.own_secret(cluster, (name, uid), *owned, &words).await
+            }
             Step::Delete { object, uid } => self.delete(cluster, object, uid, &words).await,
             Step::CreateJob(job) => self.create_job(job, &words).await,
             Step::DeleteJob { name, uid } => {
@@ -204,15 +212,7 @@ impl Hands {
                 self.stop(cluster, object, (uid, resource_version), &words).await
             }
             Step::GrowVolume { name, uid, size } => {
-                let grown = json!({"resources": {"requests": {"storage": size}}});
-                let patch = json!({"metadata": {"uid": uid}, "spec": grown});
-                let done = self.claim(cluster, name, "size", patch, &words).await;
-                done.map_err(|error| match error {
-                    ApplyError::Refused { why, .. } | ApplyError::Api { why, .. } => {
-                        ApplyError::NotGrown { volume: name.clone(), why }
-                    }
-                    other => other,
-                })
+                self.grow(cluster, (name, uid), size, &words).await
             }
             Step::OwnVolume { name, uid, owned } => {
                 let mut patch = json!({"metadata": {"uid": uid}});
@@ -490,6 +490,24 @@ impl Hands {
         let api = self.kind(cluster, &object.kind)?;
         let deleted = api.delete(&object.name, &only(uid)).await.map(drop);
         gone_is_fine(deleted, words, &object.name)
+    }
+
+    async fn grow(
+        &self,
+        cluster: &KVCluster,
+        (name, uid): (&str, &str),
+        size: &str,
+        words: &str,
+    ) -> Result<(), ApplyError> {
+        let grown = json!({"resources": {"requests": {"storage": size}}});
+        let patch = json!({"metadata": {"uid": uid}, "spec": grown});
+        let done = self.claim(cluster, name, "size", patch, words).await;
+        done.map_err(|error| match error {
+            ApplyError::Refused { why, .. } | ApplyError::Api { why, .. } => {
+                ApplyError::NotGrown { volume: name.to_owned(), why }
+            }
+            other => other,
+        })
     }
 
     /// Applies one field of a claim, under a manager of its own: what it leaves out goes.

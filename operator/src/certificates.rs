@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
 use kvasir_certificates::{Authority, Certificate, Cluster, DAYS, Holder, Refusal};
 use kvasir_core::admin_api::TlsStatus;
@@ -44,6 +45,7 @@ pub struct Held<T> {
     pub version: String,
     /// Whether it belongs to somebody else.
     pub taken: bool,
+    pub metadata: ObjectMeta,
     /// What it holds; none where that cannot be read.
     pub content: Option<T>,
 }
@@ -88,7 +90,7 @@ pub struct Change {
 }
 
 /// The texts of a Secret.
-fn texts(secret: &Secret) -> BTreeMap<&str, &str> {
+pub fn texts(secret: &Secret) -> BTreeMap<&str, &str> {
     let data = secret.data.iter().flatten();
     data.filter_map(|(name, bytes)| Some((name.as_str(), std::str::from_utf8(&bytes.0).ok()?)))
         .collect()

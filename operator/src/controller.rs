@@ -4,7 +4,7 @@
 //! when it or anything with its label changes, when its plan said so, and after a failure with a
 //! growing pause. The same cluster is never in two passes at once.
 
-mod backups;
+mod dependents;
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -17,14 +17,15 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Service, ServiceAccount};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use kube::api::{Api, PartialObjectMeta};
+use kube::api::{Api, ListParams, PartialObjectMeta};
 use kube::runtime::controller::{Action, Config, Controller};
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::runtime::watcher;
 use kube::{Client, Resource, ResourceExt};
 use tracing::Instrument;
 
-use crate::crd::KVCluster;
+use crate::crd::{KVCluster, KVUser};
+use crate::observe::answered;
 use crate::reconcile::{Operator, PassError};
 use crate::render::names;
 use crate::snapshot::Failure;
@@ -64,7 +65,7 @@ where
     }
 }
 
-/// Looks after every cluster of a namespace, or of all, and its backups, until `stop`.
+/// Looks after every cluster of a namespace, or of all, and its users, buckets and backups, until `stop`.
 pub async fn run(
     operator: Operator,
     namespace: Option<String>,
@@ -74,8 +75,10 @@ pub async fn run(
     let namespace = namespace.as_deref();
     tokio::join!(
         clusters(operator.clone(), namespace, stop.clone()),
-        backups::once(operator.clone(), namespace, stop.clone()),
-        backups::scheduled(operator, namespace, stop),
+        dependents::users(operator.clone(), namespace, stop.clone()),
+        dependents::buckets(operator.clone(), namespace, stop.clone()),
+        dependents::backups(operator.clone(), namespace, stop.clone()),
+        dependents::schedules(operator, namespace, stop),
     );
 }
 
@@ -97,6 +100,21 @@ async fn clusters(
     controller = watch::<NetworkPolicy>(controller, &client, namespace);
     controller = watch::<PodDisruptionBudget>(controller, &client, namespace);
     controller = watch::<Job>(controller, &client, namespace);
+    // A failing watch delays all others, and CRDs or Roles that are managed separately may predate KVUser.
+    let users = api::<KVUser>(&client, namespace);
+    match answered(users.list_metadata(&ListParams::default().limit(1))).await {
+        Err(kube::Error::Api(status)) if [403, 404].contains(&status.code) => {
+            tracing::warn!(
+                why = status.message,
+                "cannot watch KVUsers: upgrade the CRDs and the operator's Role"
+            );
+        }
+        _ => {
+            controller = controller.watches(users, watcher::Config::default(), |user| {
+                Some(ObjectRef::new(&user.spec.cluster).within(&user.namespace()?))
+            });
+        }
+    }
     let store = controller.store();
     let context = Context { operator, troubles: Mutex::default(), store };
     let passes = controller.graceful_shutdown_on(stop).run(reconcile, retry, Arc::new(context));

@@ -1,5 +1,4 @@
-//! `KVCluster`, `KVBackup` and `KVBackupSchedule` (`kvasir.dev/v1alpha1`): what a person asks for and what the operator
-//! answers.
+//! The custom resources of `kvasir.dev/v1alpha1`.
 //!
 //! These structs are the source: `crdgen` writes the CustomResourceDefinitions from them into
 //! `crds/`, and a test holds the two equal. What must hold stands here as schema bounds and CEL
@@ -11,6 +10,7 @@
 //! `podTemplate`) are kept as they are given and judged by [`crate::render`] instead.
 
 mod backup;
+mod bucket;
 mod destination;
 mod objects;
 mod placement;
@@ -22,34 +22,41 @@ mod schema;
 mod security;
 mod status;
 mod storage;
+mod user;
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
-    CustomResourceDefinition, JSONSchemaProps, JSONSchemaPropsOrArray,
+    CustomResourceDefinition, JSON, JSONSchemaProps, JSONSchemaPropsOrArray,
 };
 use kube::{CustomResource, CustomResourceExt, KubeSchema};
 use serde::{Deserialize, Serialize};
 
 pub use backup::{KVBackup, KVBackupSpec, KVBackupStatus, RunPhase};
+pub use bucket::{
+    BucketDurability, BucketMode, BucketSettings, KVBucket, KVBucketSpec, KVBucketStatus,
+};
 pub use destination::{Place, S3Place, VolumePlace};
 pub use objects::{ClientService, ObjectMetadata, ServiceType};
 pub use placement::{
     DEFAULT_RACK, DatacenterFactor, Rack, RackStorage, Replication, Ring, Topology, USUAL_WEIGHT,
 };
 pub use pods::{
-    FreeForm, Monitoring, NetworkPolicySpec, PullPolicy, Resources, SecretName, UpdateStrategy,
-    UpdateType,
+    FreeForm, JobResources, Jobs, Monitoring, NetworkPolicySpec, PullPolicy, Resources, SecretName,
+    UpdateStrategy, UpdateType,
 };
 pub use repair::RepairSpec;
 pub use restore::{RestoreFrom, RestoreStatus};
 pub use schedule::{
     BackupFailure, BackupMade, KVBackupSchedule, KVBackupScheduleSpec, KVBackupScheduleStatus,
 };
-pub use security::{AccessSpec, IssuerRef, TlsLevel, TlsLevels, TlsSpec, TlsState};
+pub use security::{
+    AccessMode, AccessSpec, AccessState, IssuerRef, TlsLevel, TlsLevels, TlsSpec, TlsState,
+};
 pub use status::{
     KVClusterStatus, NodeState, NodeStatus, Operation, OperationStep, OperationType, RepairRecord,
     RingStatus, condition,
 };
 pub use storage::{Keep, Retention, Storage};
+pub use user::{Grant, KVUser, KVUserSpec, KVUserStatus, Permission, TokenSpec};
 
 /// Desired state of a Kvasir cluster. Each node is a pod, and each rack a StatefulSet.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
@@ -76,6 +83,7 @@ pub use storage::{Keep, Retention, Storage};
     printcolumn(name = "Progressing", type_ = "string", json_path = r#".status.conditions[?(@.type=="Progressing")].status"#),
     printcolumn(name = "Degraded", type_ = "string", json_path = r#".status.conditions[?(@.type=="Degraded")].status"#),
     printcolumn(name = "Version", type_ = "string", json_path = ".status.version"),
+    printcolumn(name = "Access", type_ = "string", json_path = ".status.access.mode", description = "Whether clients need credentials"),
     printcolumn(name = "Phase", type_ = "string", json_path = ".status.phase", priority = 1),
     printcolumn(name = "Epoch", type_ = "integer", json_path = ".status.ring.epoch", priority = 1),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
@@ -117,7 +125,12 @@ pub use storage::{Keep, Retention, Storage};
     .message("every rack's data center must be listed in replication.factors"))]
 #[x_kube(validation = Rule::new("!self.clientService.redis || has(self.access)")
     .message("the Redis port requires access control, or anyone who reaches it could read and write \
-         all data: set access.secretName, or set clientService.redis to false"))]
+         all data: set access, or set clientService.redis to false"))]
+#[x_kube(validation = Rule::new("!has(oldSelf.access) || has(self.access) || self.unauthenticated")
+    .message("removing access would let anyone read and write all data: keep it, or confirm with \
+              unauthenticated: true"))]
+#[x_kube(validation = Rule::new("!has(self.access) || !self.unauthenticated")
+    .message("access cannot be combined with unauthenticated: true: remove one of them"))]
 #[x_kube(validation = Rule::new("!has(oldSelf.tls) || has(oldSelf.tls.secretName) || has(self.tls)")
     .message("tls cannot be removed, because nodes with and without certificates would reject each \
          other: set tls.peers and tls.clients to Off instead"))]
@@ -233,9 +246,19 @@ pub struct KVClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsSpec>,
 
-    /// Users and their permissions. If unset, every client can read and write.
+    /// Require credentials: those of the cluster's KVUsers, and of an optional access file. If unset, every client can read and write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessSpec>,
+    /// Confirm that the cluster is to be open to every client. Required only to remove `access`.
+    #[serde(default)]
+    pub unauthenticated: bool,
+    /// Resources and placement of the pods that back up and restore the cluster.
+    #[serde(default)]
+    pub jobs: Jobs,
+    /// Changing this number starts a rolling restart; `kubectl kvasir restart` increments it.
+    #[serde(default)]
+    #[schemars(range(min = 0))]
+    pub restart_revision: i32,
 
     /// Backup to restore into a new cluster. The restore runs once; until it succeeds, clients get a retryable
     /// error. Removing the field abandons the restore.
@@ -246,7 +269,8 @@ pub struct KVClusterSpec {
     #[serde(default)]
     pub hibernated: bool,
 
-    /// Pause reconciliation. The operator makes no changes but still updates the status.
+    /// Pause reconciliation. The operator still updates the status and the users, so that access can be revoked, but
+    /// makes no other changes to the cluster.
     #[serde(default)]
     pub paused: bool,
 }
@@ -254,11 +278,21 @@ pub struct KVClusterSpec {
 /// All CustomResourceDefinitions. A field that is left out is absent, never null: rules ask with
 /// `has()`, which is true for a null.
 pub fn crds() -> Vec<CustomResourceDefinition> {
-    let mut all = vec![KVCluster::crd(), KVBackup::crd(), KVBackupSchedule::crd()];
+    let mut all = vec![
+        KVCluster::crd(),
+        KVBackup::crd(),
+        KVBackupSchedule::crd(),
+        KVUser::crd(),
+        KVBucket::crd(),
+    ];
     for version in all.iter_mut().flat_map(|crd| &mut crd.spec.versions) {
         let root = version.schema.as_mut().and_then(|schema| schema.open_api_v3_schema.as_mut());
         if let Some(root) = root {
             without_null(root);
+            // `helm --wait` and Flux take a resource without a status for ready.
+            if let Some(status) = root.properties.as_mut().and_then(|all| all.get_mut("status")) {
+                status.default = Some(JSON(serde_json::json!({"observedGeneration": -1})));
+            }
         }
     }
     all

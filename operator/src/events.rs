@@ -66,7 +66,7 @@ pub fn notes(old: Option<&KVClusterStatus>, new: &KVClusterStatus) -> Vec<Note> 
 }
 
 /// Conditions that changed.
-fn changes(old: &[Condition], new: &[Condition]) -> Vec<Note> {
+pub fn changes(old: &[Condition], new: &[Condition]) -> Vec<Note> {
     let mut found = Vec::new();
     for current in new {
         let was = old.iter().find(|was| was.type_ == current.type_);

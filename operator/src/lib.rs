@@ -2,6 +2,7 @@
 //!
 //! Data flows one way: observe (reads only) -> plan (pure) -> apply (the only writer) -> status.
 
+pub mod access;
 pub mod apply;
 pub mod certificates;
 pub mod controller;

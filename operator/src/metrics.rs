@@ -2,7 +2,7 @@
 //!
 //! No label names a cluster or a node: a person with a thousand clusters must not get a thousand
 //! series from each. What a cluster is like stands in its conditions and in its nodes' metrics. Only a
-//! `KVBackupSchedule` has two series of its own, since no node knows of it.
+//! `KVBackupSchedule` and an invalid access file have series of their own, since no node knows of them.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -28,6 +28,7 @@ pub struct Metrics {
     clusters: IntGauge,
     backup_success: IntGaugeVec,
     backup_overdue: IntGaugeVec,
+    access_invalid: IntGaugeVec,
     /// The labels of each schedule, by its namespace and name.
     schedules: Mutex<HashMap<(String, String), [String; 2]>>,
     last_pass: Mutex<Option<Instant>>,
@@ -50,11 +51,12 @@ impl Metrics {
             registry.register(Box::new(gauge.clone()))?;
             Ok::<_, prometheus::Error>(gauge)
         };
-        let of_schedule = |name: &str, help: &str| {
-            let gauge = IntGaugeVec::new(Opts::new(name, help), &["kvcluster", "schedule"])?;
+        let gauges = |name: &str, help: &str, labels: &[&str]| {
+            let gauge = IntGaugeVec::new(Opts::new(name, help), labels)?;
             registry.register(Box::new(gauge.clone()))?;
             Ok::<_, prometheus::Error>(gauge)
         };
+        let of_schedule = |name, help| gauges(name, help, &["kvcluster", "schedule"]);
         let duration = HistogramOpts::new(
             "kvasir_operator_pass_duration_seconds",
             "Duration of a reconciliation pass.",
@@ -90,6 +92,11 @@ impl Metrics {
             backup_overdue: of_schedule(
                 "kvasir_operator_backup_overdue",
                 "1 while a backup of the KVBackupSchedule is overdue.",
+            )?,
+            access_invalid: gauges(
+                "kvasir_operator_access_invalid",
+                "1 while a cluster's access file cannot be used; otherwise absent.",
+                &["kvcluster"],
             )?,
             schedules: Mutex::default(),
             last_pass: Mutex::new(None),
@@ -134,6 +141,17 @@ impl Metrics {
         self.backup_overdue.with_label_values(&labels).set(i64::from(is_overdue));
         if let Ok(mut known) = self.schedules.lock() {
             known.insert((namespace.to_owned(), name.to_owned()), labels);
+        }
+    }
+
+    /// Whether changes to a cluster's users are being ignored.
+    pub fn set_access_invalid(&self, namespace: &str, cluster: &str, is_invalid: bool) {
+        let labels = [format!("{namespace}/{cluster}")];
+        if is_invalid {
+            self.access_invalid.with_label_values(&labels).set(1);
+        } else {
+            // Usually there is no such series.
+            drop(self.access_invalid.remove_label_values(&labels));
         }
     }
 
@@ -185,6 +203,7 @@ mod tests {
         let metrics = Metrics::new().unwrap();
         metrics.passed(Duration::from_millis(5), None);
         metrics.took("Apply", Some("Changed"));
+        metrics.set_access_invalid("ns", "demo", true);
         metrics.set_schedule(("ns", "nightly"), "demo", Some(7), true);
         let page = metrics.page().unwrap();
         let list = include_str!("../../docs/reference/operator-metrics.md");

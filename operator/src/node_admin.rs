@@ -15,9 +15,10 @@ use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::{Method, Request, Response};
 use kvasir_client::{Connections, Tls, Wire};
 use kvasir_core::admin_api::{
-    DocumentAnswer, InitRequest, OperationRequest, OperationStatus, Problem, RepairStatus, Status,
-    routes,
+    BucketAnswer, DocumentAnswer, InitRequest, OperationRequest, OperationStatus, Problem,
+    RepairStatus, Status, routes,
 };
+use kvasir_core::ring::SettingsChange;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -26,6 +27,8 @@ use tokio::time::Instant;
 const READ: Duration = Duration::from_secs(3);
 /// Deadline of a write: it waits for a ballot.
 const WRITE: Duration = Duration::from_secs(30);
+/// The route of bucket settings, on the client port.
+const BUCKET: &str = "/v1/buckets/{bucket}";
 /// Largest answer.
 const LARGEST: usize = 16 << 20;
 
@@ -80,18 +83,44 @@ pub struct NodeAdmin {
     exchange: Arc<dyn Exchange>,
     port: u16,
     tls: Option<Tls>,
+    token: Option<String>,
 }
 
 impl NodeAdmin {
     /// Nodes that listen on `port`.
     pub fn new(exchange: Arc<dyn Exchange>, port: u16) -> Self {
-        Self { exchange, port, tls: None }
+        Self { exchange, port, tls: None, token: None }
     }
 
     /// The same over encrypted connections, to whom `tls` believes.
     #[must_use]
     pub fn encrypted(self, tls: Tls) -> Self {
         Self { tls: Some(tls), ..self }
+    }
+
+    /// The same, sending this token with every request.
+    #[must_use]
+    pub fn authenticated(self, token: &str) -> Self {
+        Self { token: Some(token.to_owned()), ..self }
+    }
+
+    /// The same nodes on another port.
+    #[must_use]
+    pub fn on_port(self, port: u16) -> Self {
+        Self { port, ..self }
+    }
+
+    /// Reads a bucket's settings from the client port, after making the change if there is one.
+    pub async fn bucket(
+        &self,
+        ip: &str,
+        name: &str,
+        change: Option<&SettingsChange>,
+    ) -> Result<BucketAnswer, AskError> {
+        // `fill` keeps slashes in its last value, which it takes for a key.
+        let path = routes::fill(BUCKET, &[name.as_bytes(), b""]);
+        let method = if change.is_some() { Method::PUT } else { Method::GET };
+        self.ask(method, ip, &path, None, change).await
     }
 
     /// `GET /v1/status`.
@@ -156,7 +185,7 @@ impl NodeAdmin {
         let silent = |why: String| AskError::Silent { address: address.clone(), why };
         let deadline = if method == Method::GET { READ } else { WRITE };
         let mut request = Request::builder().method(method).uri(path).header(HOST, &address);
-        if let Some(token) = token {
+        if let Some(token) = token.or(self.token.as_deref()) {
             request = request.header(AUTHORIZATION, format!("Bearer {token}"));
         }
         let bytes = match body {

@@ -4,33 +4,32 @@
 //! Watches only say when to look. Objects are found by the cluster's label; whatever belongs to
 //! another `KVCluster` of the same name is marked as not ours by UID.
 
+pub mod access;
 mod certificates;
 pub mod jobs;
 mod lost_workers;
+pub mod nodes;
+pub mod secrets;
+mod warnings;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use futures_util::stream::{self, StreamExt};
 use k8s_openapi::api::core::v1::{ContainerState, PersistentVolumeClaim, Pod, PodCondition};
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ListParams};
 use kube::{Client, Resource, ResourceExt};
-use kvasir_core::admin_api::problem::code;
 use serde_json::Value;
 
-use crate::crd::{KVCluster, OperationType, TlsSpec};
-use crate::node_admin::{AskError, NodeAdmin};
+use crate::crd::{KVCluster, TlsSpec};
+use crate::node_admin::NodeAdmin;
 use crate::render::compare::is_ours;
 use crate::render::{KINDS, is_foreign, names};
 use crate::snapshot::{
-    Failure, NodeAnswer, NodeSeen, ObjectName, OperationSeen, PodSeen, SetSeen, Snapshot,
-    Surroundings, VolumeSeen,
+    Failure, NodeSeen, ObjectName, PodSeen, SetSeen, Snapshot, Surroundings, VolumeSeen,
 };
 
-/// Nodes that are asked at once.
-const AT_ONCE: usize = 64;
 /// Longest wait for one answer of the API server, which gives a request up after a minute itself.
 pub const ANSWER: Duration = Duration::from_secs(30);
 
@@ -82,10 +81,9 @@ pub async fn observe(
     let certificates = certificates::seen(eyes.client, &cluster).await?;
     let restore = jobs::restore(eyes.client, &cluster).await?;
     let gone_workers = lost_workers::workers(eyes.client, &cluster, &seen, &volumes).await?;
-    let operation = asked_for(&cluster);
-    let repairs = is_repair(&cluster);
-    let asked = seen.into_iter().map(|pod| ask(eyes.nodes, pod, operation.as_deref(), repairs));
-    let pods: Vec<PodSeen> = stream::iter(asked).buffered(AT_ONCE).collect().await;
+    let access = access::seen(eyes.client, &cluster).await?;
+    let blocked = warnings::blocked(eyes.client, &namespace, &sets, &seen).await;
+    let pods = nodes::ask_all(&eyes, &cluster, access.as_ref(), seen).await?;
     Ok(Snapshot {
         now,
         sets,
@@ -94,6 +92,8 @@ pub async fn observe(
         gone_workers,
         objects,
         certificates,
+        access,
+        blocked,
         restore,
         surroundings: eyes.surroundings.clone(),
         failures,
@@ -107,27 +107,6 @@ pub async fn answered<T>(
 ) -> Result<T, kube::Error> {
     let late = || kube::Error::Service(format!("no response within {} s", ANSWER.as_secs()).into());
     tokio::time::timeout(ANSWER, call).await.unwrap_or_else(|_| Err(late()))
-}
-
-/// The id in the journal, if it is one that nodes know.
-fn asked_for(cluster: &KVCluster) -> Option<String> {
-    let operation = cluster.status.as_ref()?.operation.as_ref()?;
-    let posted = matches!(
-        operation.kind,
-        OperationType::Join
-            | OperationType::Leave
-            | OperationType::Replace
-            | OperationType::Rebalance
-            | OperationType::Relocate
-            | OperationType::Repair
-    );
-    posted.then(|| operation.id.clone())
-}
-
-/// Is it a repair, whose progress every node tells of itself?
-fn is_repair(cluster: &KVCluster) -> bool {
-    let journal = cluster.status.as_ref().and_then(|status| status.operation.as_ref());
-    journal.is_some_and(|operation| operation.kind == OperationType::Repair)
 }
 
 /// The cluster's objects of one kind, whole but for what belongs to other field managers. Of the
@@ -264,42 +243,6 @@ fn volume(cluster: &KVCluster, claim: &PersistentVolumeClaim) -> VolumeSeen {
     }
 }
 
-/// The pod with what its node says, if it runs.
-async fn ask(
-    nodes: &NodeAdmin,
-    mut seen: PodSeen,
-    operation: Option<&str>,
-    repairs: bool,
-) -> PodSeen {
-    if let (Some(ip), true) = (seen.ip.clone(), seen.running) {
-        seen.node = match nodes.status(&ip).await {
-            Err(error) => NodeSeen::Silent(error.to_string()),
-            Ok(status) => {
-                let operation = match operation {
-                    Some(id) => known(nodes.operation(&ip, id).await),
-                    None => OperationSeen::Unasked,
-                };
-                let repair = match repairs {
-                    true => nodes.repair(&ip).await.ok().map(Box::new),
-                    false => None,
-                };
-                NodeSeen::Answered(Box::new(NodeAnswer { status, operation, repair }))
-            }
-        };
-    }
-    seen
-}
-
-fn known(answer: Result<kvasir_core::admin_api::OperationStatus, AskError>) -> OperationSeen {
-    match answer {
-        Ok(status) => OperationSeen::Known(Box::new(status)),
-        Err(AskError::Refused { problem, .. }) if problem.code == code::UNKNOWN_OPERATION => {
-            OperationSeen::Unknown
-        }
-        Err(error) => OperationSeen::Failed(error.to_string()),
-    }
-}
-
 /// What the API server says about a pod.
 fn of_pod(pod: &Pod, now: Timestamp) -> PodSeen {
     let since =
@@ -313,6 +256,7 @@ fn of_pod(pod: &Pod, now: Timestamp) -> PodSeen {
     let volume = |name: &str| volumes?.iter().find(|volume| volume.name == name);
     let config_map = volume("config").and_then(|volume| volume.config_map.as_ref());
     let claim = volume(names::DATA).and_then(|volume| volume.persistent_volume_claim.as_ref());
+    let secret = |name: &str| volume(name)?.secret.as_ref()?.secret_name.clone();
     PodSeen {
         name: pod.name_any(),
         uid: pod.uid().unwrap_or_default(),
@@ -333,6 +277,8 @@ fn of_pod(pod: &Pod, now: Timestamp) -> PodSeen {
         restarted: pod.annotations().get(names::RESTARTED).cloned().unwrap_or_default(),
         config_map: config_map.map(|map| map.name.clone()).unwrap_or_default(),
         volume: claim.map(|claim| claim.claim_name.clone()).unwrap_or_default(),
+        access_secret: secret(names::ACCESS).unwrap_or_default(),
+        tls_secret: secret(names::TLS).unwrap_or_default(),
         node: NodeSeen::Unasked,
     }
 }

@@ -5,7 +5,10 @@
 //! A pass is stateless. The next one picks up unfinished work.
 
 mod backups;
+mod buckets;
+mod users;
 
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +16,8 @@ use k8s_openapi::jiff::Timestamp;
 use kube::api::Api;
 use kube::runtime::events::{Event, EventType, Recorder};
 use kube::{Resource, ResourceExt};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use crate::apply::{ApplyError, Hands};
@@ -20,7 +25,7 @@ use crate::crd::KVCluster;
 use crate::events;
 use crate::metrics::Metrics;
 use crate::observe::{Eyes, answered, observe};
-use crate::plan::{Plan, Step, plan};
+use crate::plan::{Plan, Step, access, plan};
 use crate::snapshot::{Failure, Surroundings};
 
 /// How old a look at the cluster may be for another step to be taken on it.
@@ -37,7 +42,7 @@ pub enum PassError {
     /// The status could not be written, so nothing was done.
     #[error("no changes were made: {0}")]
     Status(ApplyError),
-    /// The one thing that a backup needs could not be written.
+    /// The one thing that a backup or a user needs could not be written.
     #[error(transparent)]
     Write(ApplyError),
     /// Steps failed: all others are done, but for those after one that something waits for.
@@ -90,12 +95,10 @@ impl Operator {
         name: &str,
         failures: Vec<Failure>,
     ) -> Result<Option<Duration>, PassError> {
-        let api: Api<KVCluster> = Api::namespaced(self.hands.client.clone(), namespace);
-        let Some(mut cluster) = answered(api.get_opt(name)).await? else { return Ok(None) };
-        if cluster.metadata.deletion_timestamp.is_some() {
-            // Everything that goes with it is owned by it: the garbage collector sees to that.
+        let Some(mut cluster) = self.read::<KVCluster>(namespace, name).await? else {
+            self.metrics.set_access_invalid(namespace, name, false);
             return Ok(None);
-        }
+        };
         cluster.metadata.managed_fields = None;
         let before: Vec<String> = failures.iter().map(|failure| failure.reason.clone()).collect();
         let eyes = Eyes {
@@ -106,6 +109,7 @@ impl Operator {
         let seen = observe(eyes, cluster, (self.clock)(), failures).await?;
         let looked = Instant::now();
         let planned = plan(&seen);
+        self.metrics.set_access_invalid(namespace, name, access::refusal(&seen).is_some());
         let cluster = self.record(seen.cluster, &planned).await?;
         let done = self.take_all(&cluster, &planned.steps, looked).await;
         if let Err(PassError::Steps(failures)) = &done {
@@ -137,8 +141,11 @@ impl Operator {
         steps: &[Step],
         looked: Instant,
     ) -> Result<(), PassError> {
-        // The planner plans nothing for a paused cluster; this is the second lock on that door.
-        let steps = if cluster.spec.paused { &[][..] } else { steps };
+        // The planner plans nothing else for a paused cluster; this is the second lock on that door.
+        let steps = steps
+            .iter()
+            .filter(|step| !cluster.spec.paused || matches!(step, Step::WriteAccess { .. }))
+            .collect::<Vec<_>>();
         let mut failures = Vec::new();
         // Whether something is missing without which no pod starts.
         let mut bare = false;
@@ -168,6 +175,45 @@ impl Operator {
             }
         }
         if failures.is_empty() { Ok(()) } else { Err(PassError::Steps(failures)) }
+    }
+
+    /// The object, unless it is gone or about to go: what belongs to it goes along.
+    async fn read<K>(&self, namespace: &str, name: &str) -> Result<Option<K>, PassError>
+    where
+        K: kube::Resource<Scope = kube::core::NamespaceResourceScope, DynamicType = ()>
+            + Clone
+            + Debug
+            + DeserializeOwned,
+    {
+        let api: Api<K> = Api::namespaced(self.hands.client.clone(), namespace);
+        let read = answered(api.get_opt(name)).await?;
+        Ok(read.filter(|object| object.meta().deletion_timestamp.is_none()))
+    }
+
+    /// Writes a status, if the object still is the one that was read.
+    async fn write<K>(&self, object: &K) -> Result<(), PassError>
+    where
+        K: kube::Resource<Scope = kube::core::NamespaceResourceScope, DynamicType = ()>
+            + Clone
+            + Debug
+            + DeserializeOwned
+            + Serialize,
+    {
+        self.allowed()?;
+        self.metrics.wrote("status");
+        self.hands.replace_status(object).await.map(drop).map_err(PassError::Status)
+    }
+
+    /// Makes and counts the write of a pass that has no steps.
+    async fn perform(
+        &self,
+        name: &str,
+        write: impl Future<Output = Result<(), ApplyError>>,
+    ) -> Result<(), PassError> {
+        self.allowed()?;
+        let done = write.await;
+        self.metrics.took(name, done.as_ref().err().map(ApplyError::reason));
+        done.map_err(PassError::Write)
     }
 
     fn allowed(&self) -> Result<(), PassError> {

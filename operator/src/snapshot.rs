@@ -17,6 +17,7 @@ use serde_json::Value;
 
 pub use job::{JobSeen, JobState, Report};
 
+use crate::access::AccessSeen;
 use crate::certificates::Certificates;
 use crate::crd::KVCluster;
 
@@ -41,6 +42,10 @@ pub struct Snapshot {
     pub objects: BTreeMap<ObjectName, Value>,
     /// What the operator keeps of certificates; none where the spec wants none or has others.
     pub certificates: Option<Certificates>,
+    /// The access file and its sources; none without `spec.access`.
+    pub access: Option<AccessSeen>,
+    /// Why Kubernetes cannot create or start a node's pod, if an event says so.
+    pub blocked: Option<String>,
     /// The Job that restores a backup; none where there is none, or nothing to restore any more.
     pub restore: Option<JobSeen>,
     /// What the operator knows about the place it runs in.
@@ -121,6 +126,10 @@ pub struct PodSeen {
     pub restarted: String,
     /// The ConfigMap that it mounts.
     pub config_map: String,
+    /// The Secret that it mounts as its access file; empty without one.
+    pub access_secret: String,
+    /// The Secret that it mounts as its certificates; empty without one.
+    pub tls_secret: String,
     /// The claim that it mounts.
     pub volume: String,
     /// What its node says.
@@ -137,7 +146,7 @@ impl PodSeen {
     pub fn node_answer(&self) -> Option<&NodeAnswer> {
         match &self.node {
             NodeSeen::Answered(answer) => Some(answer),
-            NodeSeen::Unasked | NodeSeen::Silent(_) => None,
+            NodeSeen::Unasked | NodeSeen::Silent(_) | NodeSeen::Denied(_) => None,
         }
     }
 }
@@ -149,6 +158,8 @@ pub enum NodeSeen {
     Unasked,
     /// It did not answer; why.
     Silent(String),
+    /// It rejected the operator's credentials; why.
+    Denied(String),
     Answered(Box<NodeAnswer>),
 }
 

@@ -1,4 +1,4 @@
-# A minimal cluster: three nodes, replication factor 3, quorum reads and writes.
+# A minimal locked cluster: three nodes, replication factor 3, quorum reads and writes. Clients need a KVUser.
 # kubectl apply -f examples/minimal.yaml
 apiVersion: kvasir.dev/v1alpha1
 kind: KVCluster
@@ -10,3 +10,5 @@ spec:
   image: localhost/kvasir:dev
   storage:
     size: 1Gi
+  tls: {clients: Require}
+  access: {}

@@ -246,6 +246,26 @@ spec:
           annotations:
             summary: '{{ "{{ $labels.pod }}" }} cannot load its new certificates'
             description: 'The old certificates stay in use until they expire. The pod log names the file and the error.'
+        - alert: KvasirAccessFileStale
+          expr: |-
+            max by (pod) (kvasir_access_file_stale{ {{- $series }}}) > 0
+          for: 2m
+          labels:
+            severity: critical
+            cluster: {{ $cluster | quote }}
+          annotations:
+            summary: '{{ "{{ $labels.pod }}" }} cannot load its access file'
+            description: 'Removed users keep their access, and the node cannot restart. The pod log names the error.'
+        - alert: KvasirAccessInvalid
+          expr: |-
+            max(kvasir_operator_access_invalid{kvcluster={{ $cluster | quote }}}) > 0
+          for: 2m
+          labels:
+            severity: critical
+            cluster: {{ $cluster | quote }}
+          annotations:
+            summary: 'changes to the users of {{ $cluster }} are not applied'
+            description: 'Removed users keep their access. The Degraded condition of the KVCluster names the error.'
         - alert: KvasirBackupOverdue
           expr: |-
             max by (schedule) (kvasir_operator_backup_overdue{kvcluster={{ $cluster | quote }}}) > 0

@@ -155,6 +155,8 @@ spec:
             - message: "the spec of a KVBackup cannot change: create another KVBackup"
               rule: self == oldSelf
           status:
+            default:
+              observedGeneration: -1
             description: Observed state of the backup.
             properties:
               backup:

@@ -36,6 +36,10 @@ spec:
     - jsonPath: .status.version
       name: Version
       type: string
+    - description: Whether clients need credentials
+      jsonPath: .status.access.mode
+      name: Access
+      type: string
     - jsonPath: .status.phase
       name: Phase
       priority: 1
@@ -60,17 +64,15 @@ spec:
               StatefulSet.
             properties:
               access:
-                description: Users and their permissions. If unset, every client can read and write.
+                description: "Require credentials: those of the cluster's KVUsers, and of an optional access file. If unset, every client can read and write."
                 properties:
                   secretName:
                     description: |-
-                      Secret in the same namespace with the access file under the key `access.yaml`. The nodes load changes within
-                      two minutes.
+                      Optional Secret in the same namespace with a hand-written access file under the key `access.yaml`. The operator
+                      checks it and adds the KVUsers. Changes reach the nodes within about two minutes.
                     maxLength: 253
                     minLength: 1
                     type: string
-                required:
-                - secretName
                 type: object
               clientService:
                 default:
@@ -184,6 +186,48 @@ spec:
                 x-kubernetes-list-map-keys:
                 - name
                 x-kubernetes-list-type: map
+              jobs:
+                default:
+                  podTemplate: {}
+                  resources:
+                    limits: {}
+                    requests: {}
+                description: Resources and placement of the pods that back up and restore the cluster.
+                properties:
+                  podTemplate:
+                    default: {}
+                    description: |-
+                      These pods inherit `metadata.annotations` from `spec.podTemplate`, and from its `spec` the fields `nodeSelector`,
+                      `tolerations`, `affinity.nodeAffinity`, `priorityClassName`, `runtimeClassName` and `schedulerName`. Any of them
+                      that is set here replaces the inherited value.
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  resources:
+                    default:
+                      limits: {}
+                      requests: {}
+                    description: CPU and memory of these pods.
+                    properties:
+                      limits:
+                        additionalProperties:
+                          maxLength: 32
+                          pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi|E|Ei)?$
+                          x-kubernetes-int-or-string: true
+                        default: {}
+                        description: "Resource limits, merged over the default `memory: 512Mi`."
+                        maxProperties: 8
+                        type: object
+                      requests:
+                        additionalProperties:
+                          maxLength: 32
+                          pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi|E|Ei)?$
+                          x-kubernetes-int-or-string: true
+                        default: {}
+                        description: "Resource requests, merged over the defaults `cpu: 100m` and `memory: 128Mi`."
+                        maxProperties: 8
+                        type: object
+                    type: object
+                type: object
               monitoring:
                 default:
                   interval: 30s
@@ -352,9 +396,9 @@ spec:
                 type: object
               paused:
                 default: false
-                description: >-
-                  Pause reconciliation. The operator makes no changes but still updates the
-                  status.
+                description: |-
+                  Pause reconciliation. The operator still updates the status and the users, so that access can be revoked, but
+                  makes no other changes to the cluster.
                 type: boolean
               podTemplate:
                 default: {}
@@ -526,6 +570,14 @@ spec:
                     maxProperties: 8
                     type: object
                 type: object
+              restartRevision:
+                default: 0
+                description: >-
+                  Changing this number starts a rolling restart; `kubectl kvasir restart`
+                  increments it.
+                format: int32
+                minimum: 0.0
+                type: integer
               restoreFrom:
                 description: |-
                   Backup to restore into a new cluster. The restore runs once; until it succeeds, clients get a retryable
@@ -658,8 +710,8 @@ spec:
                       whenDeleted:
                         default: Retain
                         description: |-
-                          Whether to retain or delete the PVCs when the KVCluster is deleted. A new KVCluster of the same name reuses
-                          retained data.
+                          Whether to retain or delete the PVCs, the CA and the admin token when the KVCluster is deleted.
+                          A new KVCluster of the same name reuses what was retained.
                         enum:
                         - Retain
                         - Delete
@@ -713,6 +765,14 @@ spec:
                   TLS for client connections and mutual TLS between nodes. If unset, all
                   connections are plaintext.
                 properties:
+                  caOverlapSeconds:
+                    description: |-
+                      Seconds for which a new CA is published to clients before the nodes use it. Defaults to a day. Set 0 to replace a
+                      compromised CA at once.
+                    format: int64
+                    maximum: 1209600.0
+                    minimum: 0.0
+                    type: integer
                   clients:
                     description: Which connections a port accepts.
                     enum:
@@ -894,6 +954,12 @@ spec:
                     r.zone == '') && oldSelf.racks.all(o, o.name != 'default' || o.zone == '')))
                 - message: "a rack's storageClassName cannot change, because volumes cannot move between classes: replace it with a rack of a different name"
                   rule: "oldSelf.racks.all(o, self.racks.all(r, r.name != o.name || (has(r.storage) && has(r.storage.storageClassName) ? r.storage.storageClassName : '') == (has(o.storage) && has(o.storage.storageClassName) ? o.storage.storageClassName : '')))"
+              unauthenticated:
+                default: false
+                description: >-
+                  Confirm that the cluster is to be open to every client. Required only to remove
+                  `access`.
+                type: boolean
               updateStrategy:
                 default:
                   minReadySeconds: 10
@@ -936,15 +1002,46 @@ spec:
               rule: >-
                 self.topology.racks.all(r, self.replication.factors.exists(f, f.datacenter ==
                 r.datacenter))
-            - message: "the Redis port requires access control, or anyone who reaches it could read and write all data: set access.secretName, or set clientService.redis to false"
+            - message: "the Redis port requires access control, or anyone who reaches it could read and write all data: set access, or set clientService.redis to false"
               rule: "!self.clientService.redis || has(self.access)"
+            - message: "removing access would let anyone read and write all data: keep it, or confirm with unauthenticated: true"
+              rule: "!has(oldSelf.access) || has(self.access) || self.unauthenticated"
+            - message: "access cannot be combined with unauthenticated: true: remove one of them"
+              rule: "!has(self.access) || !self.unauthenticated"
             - message: "tls cannot be removed, because nodes with and without certificates would reject each other: set tls.peers and tls.clients to Off instead"
               rule: "!has(oldSelf.tls) || has(oldSelf.tls.secretName) || has(self.tls)"
             - message: "nodes with certificates from different CAs would reject each other: set tls.peers to Prefer first, wait until status.tls shows it, then set tls.secretName"
               rule: "!has(oldSelf.tls) || has(oldSelf.tls.secretName) || !has(self.tls) || !has(self.tls.secretName) || (has(oldSelf.tls.peers) && oldSelf.tls.peers != 'Require')"
           status:
+            default:
+              observedGeneration: -1
             description: State of the cluster as last observed by the operator.
             properties:
+              access:
+                description: State of access control.
+                properties:
+                  loaded:
+                    default: ""
+                    description: Fingerprint of the current access file, once every serving node has loaded it.
+                    maxLength: 16
+                    type: string
+                  mode:
+                    description: |-
+                      Open if any node has no access control, Anonymous if the access file lets clients without credentials reach some
+                      data, otherwise Locked.
+                    enum:
+                    - Open
+                    - Anonymous
+                    - Locked
+                    type: string
+                  waitsFor:
+                    default: ""
+                    description: What a change of users is waiting for. Empty if no change is pending.
+                    maxLength: 1024
+                    type: string
+                required:
+                - mode
+                type: object
               clusterID:
                 description: Unique ID of the cluster, assigned when it is formed.
                 maxLength: 36
@@ -1347,6 +1444,10 @@ spec:
                     type: string
                   expiresAt:
                     description: Expiry time of the node certificate. It is renewed a month earlier.
+                    format: date-time
+                    type: string
+                  newAuthoritySince:
+                    description: Time since which a new CA has been published but not used.
                     format: date-time
                     type: string
                   peers:

@@ -2,10 +2,10 @@
      observe, apply and controller use, and no more. */}}
 {{- define "kvasir-operator.rules" -}}
 - apiGroups: [kvasir.dev]
-  resources: [kvclusters, kvbackups, kvbackupschedules]
+  resources: [kvclusters, kvbackups, kvbackupschedules, kvusers, kvbuckets]
   verbs: [get, list, watch]
 - apiGroups: [kvasir.dev]
-  resources: [kvclusters/status, kvbackups/status, kvbackupschedules/status]
+  resources: [kvclusters/status, kvbackups/status, kvbackupschedules/status, kvusers/status, kvbuckets/status]
   verbs: [update]
 - apiGroups: [apps]
   resources: [statefulsets]
@@ -48,7 +48,7 @@
   verbs: [get, list, watch, patch, delete]
 - apiGroups: [events.k8s.io]
   resources: [events]
-  verbs: [create, patch]
+  verbs: [list, create, patch]
 {{- end -}}
 
 {{/* What belongs to no namespace: whether a worker is gone for good, and with it the volume of a node. */}}

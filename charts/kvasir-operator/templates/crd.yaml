@@ -2,7 +2,7 @@
        would turn their whole numbers into fractions. Those that belong to another release, or were applied by kubectl,
        are left as they are: the notes say so. */}}
 {{- if and .Values.crds.install (not (include "kvasir-operator.definitionOwner" .)) }}
-{{- range $name := list "kvclusters" "kvbackups" "kvbackupschedules" }}
+{{- range $name := list "kvclusters" "kvbackups" "kvbackupschedules" "kvusers" "kvbuckets" }}
 {{- $text := $.Files.Get (printf "files/%s.kvasir.dev.yaml" $name) }}
 {{- $head := printf "metadata:\n  name: %s.kvasir.dev\n" $name }}
 {{- if not (contains $head $text) }}

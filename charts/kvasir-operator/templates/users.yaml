@@ -1,4 +1,4 @@
-{{- /* Who may view, edit or administer a namespace may do the same with its KVClusters and their backups. These roles come with the
+{{- /* Who may view, edit or administer a namespace may do the same with its Kvasir resources. These roles come with the
        definition: whoever installs that has the rights to make them. */}}
 {{- if and .Values.rbac.create .Values.crds.install }}
 {{- $name := include "kvasir-operator.wideName" . }}
@@ -22,6 +22,10 @@ rules:
       - kvbackups/status
       - kvbackupschedules
       - kvbackupschedules/status
+      - kvusers
+      - kvusers/status
+      - kvbuckets
+      - kvbuckets/status
     verbs: [get, list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -34,6 +38,6 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
   - apiGroups: [kvasir.dev]
-    resources: [kvclusters, kvclusters/scale, kvbackups, kvbackupschedules]
+    resources: [kvclusters, kvclusters/scale, kvbackups, kvbackupschedules, kvusers, kvbuckets]
     verbs: [create, delete, deletecollection, patch, update]
 {{- end }}

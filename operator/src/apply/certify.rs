@@ -1,12 +1,8 @@
 //! Steps about certificates: whatever needs a private key happens here.
 
-use std::collections::BTreeMap;
-
-use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
-use kube::api::PostParams;
 use kvasir_client::Tls;
 use serde_json::Value;
 
@@ -15,7 +11,7 @@ use crate::certificates::{self, Change, ISSUED_BY};
 use crate::crd::KVCluster;
 use crate::node_admin::NodeAdmin;
 use crate::plan::PodTarget;
-use crate::render::{names, peer_address};
+use crate::render::names;
 
 impl Hands {
     pub(super) async fn make_authority(
@@ -27,7 +23,7 @@ impl Hands {
     ) -> Result<(), ApplyError> {
         let made = certificates::new_authority(cluster, at);
         let made = made.map_err(|why| failed(words, why))?;
-        self.put_secret(cluster, (secret, instead_of), made, words).await
+        self.put_secret((secret, instead_of), made, words).await
     }
 
     pub(super) async fn write_certificates(
@@ -51,7 +47,7 @@ impl Hands {
         let made = made.map_err(|why| failed(words, why))?.ok_or_else(changed)?;
         let mut secret = secret.clone();
         secret["metadata"]["annotations"][ISSUED_BY] = made.mark.into();
-        self.put_secret(cluster, (&secret, instead_of), made.data, words).await
+        self.put_secret((&secret, instead_of), made.data, words).await
     }
 
     /// The Secret, unless there is none. One of somebody else is refused.
@@ -72,29 +68,6 @@ impl Hands {
         }
     }
 
-    /// Writes a Secret in the place of the version that was looked at, or where there was none.
-    async fn put_secret(
-        &self,
-        cluster: &KVCluster,
-        (secret, instead_of): (&Value, &str),
-        data: BTreeMap<String, String>,
-        words: &str,
-    ) -> Result<(), ApplyError> {
-        let read = serde_json::from_value(secret.clone());
-        let mut secret: Secret = read.map_err(|why| failed(words, why))?;
-        let data = data.into_iter().map(|(name, text)| (name, ByteString(text.into_bytes())));
-        secret.data = Some(data.collect());
-        let params = PostParams { field_manager: Some(names::MANAGER.to_owned()), dry_run: false };
-        let (api, name) = (self.api::<Secret>(cluster), secret.name_any());
-        let written = if instead_of.is_empty() {
-            api.create(&params, &secret).await
-        } else {
-            secret.metadata.resource_version = Some(instead_of.to_owned());
-            api.replace(&name, &params, &secret).await
-        };
-        written.map(drop).map_err(|error| of(error, words, &format!("Secret {name}")))
-    }
-
     /// The admin API of a node that is to be given a token: encrypted where the node can, so that nobody reads it along
     /// the way.
     pub(super) async fn secured(
@@ -110,8 +83,7 @@ impl Hands {
         let secret = self.read_secret(cluster, &name, words).await?;
         let believed = secret.as_ref().and_then(certificates::believed);
         let believed = believed.ok_or_else(|| ApplyError::Changed(format!("Secret {name}")))?;
-        let address = peer_address(cluster, &pod.name);
-        let host = address.rsplit_once(':').map_or(&*address, |(host, _)| host);
+        let host = &names::pod_host(cluster, &pod.name);
         let tls = Tls::new(believed.as_bytes(), None).and_then(|tls| tls.for_name(host));
         Ok(self.nodes.clone().encrypted(tls.map_err(|why| failed(words, why))?))
     }

@@ -5,6 +5,7 @@ use kube::api::{Api, Patch, PatchParams, PostParams, PropagationPolicy};
 use serde_json::Value;
 
 use super::{ApplyError, Hands, gone_is_fine, is_invalid, of, only};
+use crate::observe::answered;
 use crate::render::names;
 
 impl Hands {
@@ -51,7 +52,11 @@ impl Hands {
         }
     }
 
-    pub(super) async fn delete_job(
+    /// Deletes a Job with its pods.
+    ///
+    /// # Errors
+    /// The API server refuses, or the name is another Job's by now.
+    pub async fn delete_job(
         &self,
         namespace: &str,
         (name, uid): (&str, &str),
@@ -60,7 +65,7 @@ impl Hands {
         let mut params = only(uid);
         // Without it the pods of a Job would stay, and run on.
         params.propagation_policy = Some(PropagationPolicy::Background);
-        let deleted = self.jobs(namespace).delete(name, &params).await.map(drop);
+        let deleted = answered(self.jobs(namespace).delete(name, &params)).await.map(drop);
         gone_is_fine(deleted, words, name)
     }
 

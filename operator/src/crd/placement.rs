@@ -81,7 +81,7 @@ impl Replication {
     }
 }
 
-fn level(given: Option<&IntOrString>) -> Result<Level, LevelError> {
+pub(super) fn level(given: Option<&IntOrString>) -> Result<Level, LevelError> {
     match given {
         None => Ok(Level::Quorum),
         Some(IntOrString::Int(count)) => count.to_string().parse(),

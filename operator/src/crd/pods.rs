@@ -65,6 +65,34 @@ fn default_limits() -> BTreeMap<String, Quantity> {
     BTreeMap::from([("memory".to_owned(), Quantity("1Gi".to_owned()))])
 }
 
+/// The pods that back up and restore a cluster.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
+#[serde(rename_all = "camelCase")]
+pub struct Jobs {
+    /// CPU and memory of these pods.
+    #[serde(default)]
+    pub resources: JobResources,
+    /// These pods inherit `metadata.annotations` from `spec.podTemplate`, and from its `spec` the fields `nodeSelector`,
+    /// `tolerations`, `affinity.nodeAffinity`, `priorityClassName`, `runtimeClassName` and `schedulerName`. Any of them
+    /// that is set here replaces the inherited value.
+    #[serde(default)]
+    #[schemars(schema_with = "schema::free_form")]
+    pub pod_template: FreeForm,
+}
+
+/// CPU and memory of a backup or restore pod.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
+pub struct JobResources {
+    /// Resource requests, merged over the defaults `cpu: 100m` and `memory: 128Mi`.
+    #[serde(default)]
+    #[schemars(schema_with = "schema::amounts")]
+    pub requests: BTreeMap<String, Quantity>,
+    /// Resource limits, merged over the default `memory: 512Mi`.
+    #[serde(default)]
+    #[schemars(schema_with = "schema::amounts")]
+    pub limits: BTreeMap<String, Quantity>,
+}
+
 /// How pods are replaced when their template changes.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]

@@ -27,6 +27,8 @@ use super::{Place, backup};
     printcolumn(name = "Last success", type_ = "date", json_path = ".status.lastSuccessfulTime"),
     printcolumn(name = "Backup", type_ = "string", json_path = ".status.lastBackup.name", description = "Name of the latest complete backup"),
     printcolumn(name = "Overdue", type_ = "string", json_path = r#".status.conditions[?(@.type=="BackupOverdue")].status"#),
+    printcolumn(name = "Valid", type_ = "string", json_path = r#".status.conditions[?(@.type=="Valid")].status"#),
+    printcolumn(name = "Degraded", type_ = "string", json_path = r#".status.conditions[?(@.type=="Degraded")].status"#),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
     validation = Rule::new("size(self.metadata.name) <= 45")
         .message("metadata.name must be at most 45 characters long: the CronJob name is derived from it")
@@ -92,7 +94,7 @@ pub struct KVBackupScheduleStatus {
     /// The latest failed backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failure: Option<BackupFailure>,
-    /// The conditions `Valid` and `BackupOverdue`.
+    /// The conditions `Valid`, `BackupOverdue` and `Degraded`, which is true while a backup cannot start.
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     #[schemars(length(max = 8))]
     #[serde(default)]

@@ -5,6 +5,8 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::KVCluster;
+
 /// TLS settings. The operator manages the node certificates unless `secretName` is set.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
@@ -36,6 +38,11 @@ pub struct TlsSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), inner(length(min = 1, max = 253)))]
     pub extra_names: Vec<String>,
+    /// Seconds for which a new CA is published to clients before the nodes use it. Defaults to a day. Set 0 to replace a
+    /// compromised CA at once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 1_209_600))]
+    pub ca_overlap_seconds: Option<i64>,
 }
 
 impl TlsSpec {
@@ -114,6 +121,9 @@ pub struct TlsState {
     pub expires_at: Time,
     /// Expiry time of the CA certificate.
     pub authority_expires_at: Time,
+    /// Time since which a new CA has been published but not used.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub new_authority_since: Option<Time>,
     /// What the next step of a TLS change is waiting for. Empty if no change is pending.
     #[serde(default)]
     #[schemars(length(max = 1024))]
@@ -124,8 +134,47 @@ pub struct TlsState {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct AccessSpec {
-    /// Secret in the same namespace with the access file under the key `access.yaml`. The nodes load changes within
-    /// two minutes.
+    /// Optional Secret in the same namespace with a hand-written access file under the key `access.yaml`. The operator
+    /// checks it and adds the KVUsers. Changes reach the nodes within about two minutes.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(min = 1, max = 253))]
     pub secret_name: String,
+}
+
+/// Access control as the nodes enforce it.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct AccessState {
+    /// Open if any node has no access control, Anonymous if the access file lets clients without credentials reach some
+    /// data, otherwise Locked.
+    pub mode: AccessMode,
+    /// Fingerprint of the current access file, once every serving node has loaded it.
+    #[serde(default)]
+    #[schemars(length(max = 16))]
+    pub loaded: String,
+    /// What a change of users is waiting for. Empty if no change is pending.
+    #[serde(default)]
+    #[schemars(length(max = 1024))]
+    pub waits_for: String,
+}
+
+/// Whether clients need credentials.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AccessMode {
+    /// Every client can read and write.
+    Open,
+    /// Clients without credentials can reach some data.
+    Anonymous,
+    /// All data requires credentials.
+    Locked,
+}
+
+impl KVCluster {
+    /// Whether the nodes currently accept TLS from clients.
+    pub fn serves_tls(&self) -> bool {
+        let Some(tls) = &self.spec.tls else { return false };
+        let in_force = self.status.as_ref().and_then(|status| status.tls.as_ref());
+        let level = in_force.map_or(tls.levels().clients, |state| state.clients);
+        !tls.is_kept() || level != TlsLevel::Off
+    }
 }

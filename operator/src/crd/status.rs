@@ -10,7 +10,7 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{RestoreStatus, TlsState, schema};
+use super::{AccessState, RestoreStatus, TlsState, schema};
 
 /// Types of conditions.
 pub mod condition {
@@ -109,6 +109,9 @@ pub struct KVClusterStatus {
     /// State of the node certificates, if the operator manages them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsState>,
+    /// State of access control.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access: Option<AccessState>,
     /// The conditions `Ready`, `Available`, `Progressing`, `Degraded`, `Initialized`, `Valid`, `Paused`,
     /// `RebalancePending` and `RepairOverdue`.
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]

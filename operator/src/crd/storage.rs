@@ -39,8 +39,8 @@ pub struct Retention {
     /// removed from the cluster document.
     #[serde(default)]
     pub when_scaled: Keep,
-    /// Whether to retain or delete the PVCs when the KVCluster is deleted. A new KVCluster of the same name reuses
-    /// retained data.
+    /// Whether to retain or delete the PVCs, the CA and the admin token when the KVCluster is deleted.
+    /// A new KVCluster of the same name reuses what was retained.
     #[serde(default)]
     pub when_deleted: Keep,
 }

@@ -317,3 +317,21 @@ fn a_place_is_one_of_both_and_stays_within_its_volume() {
     let errors = new.validate_cel_update(&old).expect_err("a change").to_string();
     assert!(errors.contains("create another KVBackup"), "{errors}");
 }
+
+#[test]
+fn access_is_removed_only_on_request() {
+    change_refused(json!({"access": {}}), json!({}), "confirm with unauthenticated");
+    change_taken(json!({"access": {}}), json!({"unauthenticated": true}));
+    refused(&cluster(json!({"access": {}, "unauthenticated": true})), "remove one of them");
+}
+
+#[test]
+fn kubectl_get_shows_an_open_cluster_and_an_invalid_schedule() {
+    for (crd, name) in [(KVCluster::crd(), "Access"), (KVBackupSchedule::crd(), "Valid")] {
+        let mut columns = crd.spec.versions[0].additional_printer_columns.iter().flatten();
+        assert!(
+            columns.any(|column| column.name == name && column.priority.unwrap_or(0) == 0),
+            "{name}"
+        );
+    }
+}

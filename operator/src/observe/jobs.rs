@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, ListParams};
 use kube::{Client, ResourceExt};
 
-use super::{answered, node_container, trouble};
+use super::{answered, node_container, trouble, warnings};
 use crate::crd::{KVCluster, RunPhase};
 use crate::render::names;
 use crate::snapshot::{JobSeen, JobState, Report};
@@ -32,21 +32,22 @@ pub async fn one(
     let jobs: Api<Job> = Api::namespaced(client.clone(), namespace);
     let Some(job) = answered(jobs.get_opt(name)).await? else { return Ok(None) };
     let pods = pods(client, namespace, &format!("{JOB_NAME}={name}")).await?;
-    Ok(Some(seen(&job, &pods)))
+    Ok(Some(explained(client, &job, &pods).await))
 }
 
-/// The name of a Job that backs the cluster up now, if there is one.
+/// A Job that backs the cluster up now, if there is one.
 pub async fn backing_up(
     client: &Client,
     namespace: &str,
     cluster: &str,
-) -> Result<Option<String>, kube::Error> {
+) -> Result<Option<JobSeen>, kube::Error> {
     let api: Api<Job> = Api::namespaced(client.clone(), namespace);
     let mine = ListParams::default().labels(&format!("{}={cluster}", names::CLUSTER));
     let jobs = answered(api.list(&mine)).await?.items.into_iter();
     let restores = |job: &Job| job.owner_references().iter().any(|owner| owner.kind == "KVCluster");
     let mut active = jobs.filter(|job| state(job) == JobState::Active && !restores(job));
-    Ok(active.next().map(|job| job.name_any()))
+    let Some(job) = active.next() else { return Ok(None) };
+    one(client, namespace, &job.name_any()).await
 }
 
 /// Those that a schedule of the cluster began, the oldest first.
@@ -60,12 +61,38 @@ pub async fn of_schedule(
     let mut jobs = answered(api.list(&mine)).await?.items;
     jobs.sort_by_key(|job| job.creation_timestamp().map(|at| at.0));
     let pods = pods(client, namespace, &format!("{}={cluster}", names::JOB_OF)).await?;
-    let with_pods = |job: &Job| {
+    let mut all = Vec::new();
+    for job in &jobs {
         let name = job.name_any();
-        let of_job = pods.iter().filter(|pod| pod.labels().get(JOB_NAME) == Some(&name));
-        seen(job, &of_job.cloned().collect::<Vec<_>>())
+        let of_job: Vec<Pod> =
+            pods.iter().filter(|pod| pod.labels().get(JOB_NAME) == Some(&name)).cloned().collect();
+        all.push(explained(client, job, &of_job).await);
+    }
+    Ok(all)
+}
+
+/// As [`seen`], with the causes that only events report.
+async fn explained(client: &Client, job: &Job, pods: &[Pod]) -> JobSeen {
+    let mut seen = seen(job, pods);
+    if seen.state != JobState::Active || !seen.trouble.is_empty() {
+        return seen;
+    }
+    let (uid, reason, remedy) = match pods.last() {
+        None => (
+            seen.uid.clone(),
+            warnings::FAILED_CREATE,
+            "adjust spec.jobs of the KVCluster, or the namespace's quota or policy",
+        ),
+        Some(pod) if node_container(pod).is_some_and(|state| state.waiting.is_some()) => (
+            pod.uid().unwrap_or_default(),
+            warnings::FAILED_MOUNT,
+            "create what is missing, or correct the place",
+        ),
+        Some(_) => return seen,
     };
-    Ok(jobs.iter().map(with_pods).collect())
+    let why = warnings::latest(client, &job.namespace().unwrap_or_default(), &uid, reason).await;
+    seen.trouble = why.map(|why| format!("{why}; {remedy}")).unwrap_or_default();
+    seen
 }
 
 /// Pods with this label, the oldest first.
@@ -87,6 +114,7 @@ fn seen(job: &Job, pods: &[Pod]) -> JobSeen {
         uid: job.uid().unwrap_or_default(),
         labels: job.labels().clone(),
         inputs: job.annotations().get(names::INPUTS).cloned().unwrap_or_default(),
+        spec_hash: job.annotations().get(names::RENDERED).cloned().unwrap_or_default(),
         controller: controller.map(|owner| owner.uid.clone()).unwrap_or_default(),
         deleting: job.metadata.deletion_timestamp.is_some(),
         state: state(job),

@@ -13,8 +13,8 @@ use kvasir_core::admin_api::TlsStatus;
 use super::step::Step;
 use crate::certificates::{Certificates, Change, ForNodes, Source, is_own, word};
 use crate::crd::{KVCluster, TlsLevel, TlsLevels, TlsState};
-use crate::render::{self, certified_names};
-use crate::snapshot::{PodSeen, Snapshot};
+use crate::render::{self, certified_names, names};
+use crate::snapshot::{ObjectName, PodSeen, Snapshot};
 
 /// How long before its end a certificate is renewed: of its 90 days.
 const RENEWED: SignedDuration = SignedDuration::from_hours(30 * 24);
@@ -22,6 +22,8 @@ const RENEWED: SignedDuration = SignedDuration::from_hours(30 * 24);
 const REPLACED: SignedDuration = SignedDuration::from_hours(180 * 24);
 /// How long before its end a certificate is replaced whoever has not followed yet: nobody believes it afterwards.
 const URGENT: SignedDuration = SignedDuration::from_hours(7 * 24);
+/// Default of `spec.tls.caOverlapSeconds`.
+const OVERLAP_SECONDS: i64 = 86_400;
 
 /// What is done about the certificates now.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -29,29 +31,46 @@ pub struct Turn {
     pub steps: Vec<Step>,
     /// What the next step waits for; empty when all is as wanted.
     pub waits_for: String,
+    /// Whether that is only the end of a new CA's overlap.
+    pub overlaps: bool,
+}
+
+impl Turn {
+    /// Whether the next step may be possible within seconds.
+    pub fn is_busy(&self) -> bool {
+        !self.waits_for.is_empty() && !self.overlaps
+    }
 }
 
 /// The next step, or what it waits for.
 pub fn turn(seen: &Snapshot) -> Turn {
     let Some(known) = &seen.certificates else { return Turn::default() };
-    let waits = |waits_for: String| Turn { steps: Vec::new(), waits_for };
+    let waits = |waits_for: String| Turn { waits_for, ..Turn::default() };
     if known.taken().is_some() {
         return waits("the removal of a Secret that belongs to another owner".to_owned());
     }
     let own = is_own(&seen.cluster);
     let source = known.source.content.as_ref();
     if own && source.is_none_or(|source| ends_within(REPLACED, source.ends, seen)) {
-        return Turn { steps: first_steps(seen, known), waits_for: String::new() };
+        return Turn { steps: first_steps(seen, known), ..Turn::default() };
     }
     let Some(source) = source else {
         let secret = &known.source.name;
         return waits(format!("cert-manager to issue a certificate into Secret {secret}"));
     };
-    let now = |change| Turn { steps: vec![write(seen, known, change)], waits_for: String::new() };
+    let now = |change| Turn { steps: vec![write(seen, known, change)], ..Turn::default() };
     let Some(nodes) = &known.nodes.content else { return now(first(seen)) };
     let unsettled = unsettled(seen, nodes);
     let Some((change, follows)) = next(seen, source, nodes) else {
-        return waits(unsettled.unwrap_or_default());
+        return match (unsettled, overlap_end(seen, source, nodes)) {
+            (None, Some(end)) => {
+                let why = format!(
+                    "clients to load the new CA, until {end:.0}: see spec.tls.caOverlapSeconds"
+                );
+                Turn { overlaps: true, ..waits(why) }
+            }
+            (why, _) => waits(why.unwrap_or_default()),
+        };
     };
     if !follows || ends_within(URGENT, nodes.ends, seen) {
         return now(change);
@@ -60,6 +79,28 @@ pub fn turn(seen: &Snapshot) -> Turn {
         Some(why) => waits(why),
         None => now(change),
     }
+}
+
+fn recorded(seen: &Snapshot) -> Option<&TlsState> {
+    seen.cluster.status.as_ref()?.tls.as_ref()
+}
+
+/// Since when clients have been offered a CA that the nodes do not use yet. A lost status only restarts the overlap.
+fn new_authority_since(seen: &Snapshot, source: &Source, nodes: &ForNodes) -> Option<Time> {
+    let published = source.authorities.iter().all(|one| nodes.authorities.contains(one));
+    let has_old = nodes.authorities.iter().any(|one| !source.authorities.contains(one));
+    let since = recorded(seen).and_then(|tls| tls.new_authority_since.clone());
+    (published && has_old && nodes.mark != source.mark).then(|| since.unwrap_or(Time(seen.now)))
+}
+
+/// The end of the running overlap. A certificate that is about to expire cuts it short.
+fn overlap_end(seen: &Snapshot, source: &Source, nodes: &ForNodes) -> Option<Timestamp> {
+    let seconds = seen.cluster.spec.tls.as_ref()?.ca_overlap_seconds.unwrap_or(OVERLAP_SECONDS);
+    let end = new_authority_since(seen, source, nodes)?
+        .0
+        .checked_add(SignedDuration::from_secs(seconds))
+        .ok()?;
+    (end > seen.now && !ends_within(URGENT, nodes.ends, seen)).then_some(end)
 }
 
 fn ends_within(time: SignedDuration, end: Timestamp, seen: &Snapshot) -> bool {
@@ -82,7 +123,7 @@ fn shut_out(seen: &Snapshot, nodes: &ForNodes, change: &Change) -> Option<String
 
 /// The authority; where there is nothing yet, also what the nodes mount, so that pods can be made at once.
 fn first_steps(seen: &Snapshot, known: &Certificates) -> Vec<Step> {
-    let secret = render::secret(&seen.cluster, &known.source.name);
+    let secret = render::lasting_secret(&seen.cluster, &known.source.name);
     let instead_of = known.source.version.clone();
     let authority = Step::MakeAuthority { secret: Box::new(secret), instead_of, at: seen.now };
     let mut steps = vec![authority];
@@ -92,11 +133,22 @@ fn first_steps(seen: &Snapshot, known: &Certificates) -> Vec<Step> {
     steps
 }
 
-/// What nodes mount first. Where none runs without a certificate, the levels are the wanted ones from the beginning.
+/// The Secret of a new cluster, of one that gets its first certificates, or in place of a lost one.
 fn first(seen: &Snapshot) -> Change {
-    let levels = match seen.sets.is_empty() {
-        true => wanted_levels(&seen.cluster),
-        false => TlsLevels::default(),
+    let wanted = wanted_levels(&seen.cluster);
+    let secret = names::certificates(&seen.cluster);
+    let required = |pod: &PodSeen| {
+        Some(pod.status()?.tls.as_ref()?.levels.get("http")? == word(TlsLevel::Require))
+    };
+    let levels = match recorded(seen) {
+        _ if seen.sets.is_empty() => wanted,
+        Some(tls) => TlsLevels { peers: tls.peers, clients: tls.clients },
+        None if seen.pods.values().all(|pod| pod.tls_secret == secret) => wanted,
+        // Peers without a certificate from this CA must stay reachable during the rollout.
+        None if seen.pods.values().any(|pod| required(pod) == Some(true)) => {
+            TlsLevels { peers: TlsLevel::Prefer, ..wanted }
+        }
+        None => TlsLevels::default(),
     };
     Change { others: Vec::new(), issue: Some(certified_names(&seen.cluster)), levels }
 }
@@ -125,12 +177,13 @@ fn next(seen: &Snapshot, source: &Source, nodes: &ForNodes) -> Option<(Change, b
     let other_names = own && !(is_in(&names, &nodes.names) && is_in(&nodes.names, &names));
     let old = own && ends_within(RENEWED, nodes.ends, seen);
     let elsewhere = nodes.mark != source.mark;
-    if elsewhere || other_names || old {
+    let overlaps = overlap_end(seen, source, nodes).is_some();
+    if (elsewhere || other_names || old) && !overlaps {
         // What the same authority issues is believed already.
         let waits = elsewhere && !others.is_empty();
         return Some((Change { issue: Some(names), ..as_it_is }, waits));
     }
-    if !others.is_empty() {
+    if !others.is_empty() && !overlaps {
         return Some((Change { others: Vec::new(), ..as_it_is }, true));
     }
     let wanted = wanted_levels(&seen.cluster);
@@ -183,13 +236,15 @@ fn is_in_force(tls: &TlsStatus, nodes: &ForNodes) -> bool {
 /// What the status says of them.
 pub fn told(seen: &Snapshot) -> Option<TlsState> {
     let known = seen.certificates.as_ref()?;
-    let nodes = known.nodes.content.as_ref()?;
+    // The levels must outlive their Secret.
+    let Some(nodes) = &known.nodes.content else { return recorded(seen).cloned() };
     let source = known.source.content.as_ref();
     Some(TlsState {
         peers: nodes.levels.peers,
         clients: nodes.levels.clients,
         expires_at: Time(nodes.ends),
         authority_expires_at: Time(source.map_or(nodes.ends, |source| source.ends)),
+        new_authority_since: source.and_then(|source| new_authority_since(seen, source, nodes)),
         waits_for: turn(seen).waits_for,
     })
 }
@@ -204,6 +259,10 @@ impl Certificates {
 
 /// The file with the authorities that clients believe, for their ConfigMap.
 pub fn for_clients(seen: &Snapshot) -> Option<String> {
-    let nodes = seen.certificates.as_ref()?.nodes.content.as_ref()?;
-    Some(nodes.authorities_text())
+    if let Some(nodes) = &seen.certificates.as_ref()?.nodes.content {
+        return Some(nodes.authorities_text());
+    }
+    let published =
+        seen.objects.get(&ObjectName::new("ConfigMap", names::authorities(&seen.cluster)))?;
+    published["data"][render::AUTHORITIES].as_str().map(str::to_owned)
 }

@@ -3,14 +3,14 @@
 //! Rendered objects are applied if missing or changed; fields added by others are left alone. An obsolete object is
 //! deleted if the operator owns it and nothing uses it.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::certificates;
 use super::racks::RackPlan;
 use super::refusal::Refusal;
 use super::step::Step;
+use super::{access, certificates};
 use crate::certificates::Certificates;
-use crate::crd::Rack;
+use crate::crd::{Keep, Rack};
 use crate::render::compare::{self, controller, taken};
 use crate::render::{self, names};
 use crate::snapshot::{ObjectName, PodSeen, Snapshot};
@@ -89,10 +89,13 @@ pub fn upkeep(seen: &Snapshot, racks: &[RackPlan]) -> (Vec<Step>, Vec<Refusal>) 
     let known = seen.certificates.as_ref();
     // Pods that mount what is not there yet would hang, and each restart cost one.
     let missing = known.is_some_and(|known| known.nodes.content.is_none());
-    let held_back = foreign || (missing && certified.steps.is_empty());
+    let held_back = foreign || access::is_missing(seen) || (missing && certified.steps.is_empty());
     let taken_name = known.and_then(Certificates::taken);
     refusals.extend(taken_name.map(|name| Refusal::NameTaken(format!("Secret {name}"))));
+    let authority = known.filter(|known| known.source.name == names::authority(&seen.cluster));
+    let authority = authority.map(|known| json!({"metadata": known.source.metadata}));
     steps.extend(certified.steps);
+    steps.extend(secret.into_iter().chain(&authority).filter_map(|live| retention(seen, live)));
     // The empty set of a rack that is no more stays as it is: the operator deletes none.
     let with_set = racks.iter().filter(|plan| !plan.retired || plan.nodes > 0);
     let all = rendered(seen, &with_set.cloned().collect::<Vec<_>>());
@@ -110,6 +113,16 @@ pub fn upkeep(seen: &Snapshot, racks: &[RackPlan]) -> (Vec<Step>, Vec<Refusal>) 
     }
     steps.extend(leftovers(seen, &all));
     (steps, refusals)
+}
+
+/// The CA and the admin token last as long as the volumes. A Secret that the user supplied is never given an owner.
+fn retention(seen: &Snapshot, secret: &Value) -> Option<Step> {
+    let owned = seen.cluster.spec.storage.retention.when_deleted == Keep::Delete;
+    let metadata = &secret["metadata"];
+    let generated =
+        metadata["labels"][names::MANAGED_BY] == names::OPERATOR && !taken(&seen.cluster, secret);
+    let (name, uid) = (metadata["name"].as_str()?.to_owned(), metadata["uid"].as_str()?.to_owned());
+    (generated && ours(seen, secret) != owned).then_some(Step::OwnSecret { name, uid, owned })
 }
 
 /// Objects of ours that are not wanted any more. A ConfigMap stays while a pod mounts it.

@@ -74,8 +74,7 @@ pub fn turn(seen: &Snapshot, view: &View, racks: &[RackPlan]) -> Turn {
     }
     let refused = |operation: &&Operation| stays_refused(seen, view, racks, operation);
     if let Some(refused) = journal.as_ref().filter(refused) {
-        let (id, why) = (refused.id.clone(), refused.refusal.clone());
-        turn.refusals.push(Refusal::OperationRefused { id, why });
+        turn.refusals.push(refusal(seen, view, refused, &refused.refusal));
         // What repairs it may be a change of the spec that is waiting to be rolled out.
         match rollout::due(seen, view) {
             Ok(Some(restart)) => drop(go_on(seen, view, racks, restart, &mut turn)),
@@ -112,6 +111,26 @@ pub fn turn(seen: &Snapshot, view: &View, racks: &[RackPlan]) -> Turn {
         }
     }
     turn
+}
+
+/// The nodes' refusal, with the remedy if an empty pod was scheduled beside a member.
+fn refusal(seen: &Snapshot, view: &View, operation: &Operation, why: &str) -> Refusal {
+    let empty = seen
+        .pods
+        .get(&operation.pod)
+        .filter(|pod| view.id_in(pod).is_some() && !view.has_member(pod));
+    let crowded = empty.filter(|pod| {
+        seen.pods.values().any(|other| other.worker == pod.worker && view.has_member(other))
+    });
+    let why = match crowded {
+        Some(pod) if operation.kind == OperationType::Replace => format!(
+            "{why}; {0} has no data yet and shares Kubernetes node {1} with a member: make another one \
+             schedulable, then run kubectl delete pvc/{2} pod/{0}",
+            pod.name, pod.worker, pod.volume
+        ),
+        _ => why.to_owned(),
+    };
+    Refusal::OperationRefused { id: operation.id.clone(), why }
 }
 
 /// A pod that does not run makes room for one of what the spec says now, whatever else is under way:
@@ -183,8 +202,7 @@ fn go_on(
                     // long. A rebalance is, once the members or what they own are different.
                     Some(_) if leaves_the_journal(operation.kind) => return false,
                     Some(why) => {
-                        let id = operation.id.clone();
-                        turn.refusals.push(Refusal::OperationRefused { id, why: why.clone() });
+                        turn.refusals.push(refusal(seen, view, &operation, &why));
                         (operation.refusal, operation.started_at) = (why, Time(seen.now));
                         operation.base_epoch = view.epoch();
                     }

@@ -8,9 +8,12 @@
 //! Rules that hold throughout: at most one operation; absence is never evidence; whatever takes
 //! something away names a UID; a pod goes only while every copy is up, or when it does not run.
 
+pub mod access;
 pub mod backup;
 pub mod bootstrap;
+pub mod bucket;
 pub mod certificates;
+mod conditions;
 pub mod desired;
 pub mod hibernate;
 pub mod journal;
@@ -29,6 +32,7 @@ pub mod shrink;
 pub mod status;
 pub mod step;
 pub mod unschedulable;
+pub mod user;
 pub mod view;
 pub mod volumes;
 
@@ -42,8 +46,8 @@ pub use refusal::Refusal;
 pub use step::{Plan, PodTarget, Step};
 
 use crate::crd::{Operation, OperationStep, OperationType};
-use crate::render::check;
-use crate::snapshot::Snapshot;
+use crate::render::{check, names};
+use crate::snapshot::{NodeSeen, Snapshot};
 use journal::Turn;
 use racks::RackPlan;
 use status::Findings;
@@ -59,6 +63,7 @@ pub fn plan(seen: &Snapshot) -> Plan {
     let (view, split) = View::of(seen);
     let mut refusals: Vec<Refusal> = split.into_iter().collect();
     refusals.extend(unusable(seen, &view));
+    refusals.extend(access::refusal(seen));
     let sleeps = hibernate::wanted_now(seen);
     if !sleeps {
         refusals.extend(troubles(seen, &view));
@@ -82,12 +87,15 @@ pub fn plan(seen: &Snapshot) -> Plan {
     };
     steps.extend(restore::step(seen, &view, restored.as_ref(), sleeps).filter(|_| !stopped));
     refusals.extend(unschedulable::waiting(seen).filter(|_| !sleeps));
+    refusals.extend(seen.blocked.clone().filter(|_| !sleeps).map(Refusal::PodBlocked));
     refusals.extend(volumes::growing(seen));
     let changing = steps.iter().any(|step| !step.asks_for_repair());
+    // First and unconditionally: nothing may hold up a revocation.
+    steps.splice(..0, access::step(seen));
     let found = Findings { view: &view, operation, refusals: &refusals, restored, changing };
     let status = status::status(seen, &found);
     let rests = ["Running", "Hibernated"].contains(&status.phase.as_str());
-    let changes_over = status.tls.as_ref().is_some_and(|tls| !tls.waits_for.is_empty());
+    let changes_over = certificates::turn(seen).is_busy() || access::is_spreading(seen);
     let acts = !steps.is_empty();
     let busy = changes_over || acts || (status.operation.is_some() && !sleeps) || !rests;
     Plan { steps, status, requeue: if busy { BUSY } else { AT_REST } }
@@ -196,6 +204,16 @@ fn unusable(seen: &Snapshot, view: &View) -> Vec<Refusal> {
 /// What is wrong with the cluster, whoever is to blame.
 fn troubles(seen: &Snapshot, view: &View) -> Vec<Refusal> {
     let mut refusals = Vec::new();
+    for pod in seen.pods.values() {
+        if let NodeSeen::Denied(why) = &pod.node {
+            let secret = names::token_secret(&seen.cluster);
+            refusals.push(Refusal::Unauthorized {
+                pod: pod.name.clone(),
+                secret,
+                why: why.clone(),
+            });
+        }
+    }
     for (pod, found) in &view.foreign {
         refusals.push(Refusal::ForeignVolume {
             pod: pod.name.clone(),

@@ -218,6 +218,21 @@ pub enum Refusal {
         /// The Job that was given up.
         job: String,
     },
+    /// A cluster with `restoreFrom` was recreated on retained volumes.
+    #[error("{0}")]
+    RestoreOverData(String),
+    /// A source of the access file cannot be used.
+    #[error("{0}")]
+    AccessInvalid(String),
+    /// A node does not let the operator read its state.
+    #[error(
+        "{pod} does not accept the operator's admin token: {why}; a changed Secret {secret} takes up to two \
+         minutes to reach the pods; if this lasts longer, delete the Secret so that the operator recreates it"
+    )]
+    Unauthorized { pod: String, secret: String, why: String },
+    /// Kubernetes cannot create or start a pod.
+    #[error("{0}")]
+    PodBlocked(String),
     /// Copies of the same partitions share a machine.
     #[error(
         "{0}: its failure would lose several replicas at once; add or free a Kubernetes node, \
@@ -255,7 +270,10 @@ impl Refusal {
             Self::LostVolume { .. } => "LostVolume",
             Self::OperationRefused { .. } => "OperationRefused",
             Self::OperationFailed { .. } => "OperationFailed",
-            Self::RestoreFailed { .. } => "RestoreFailed",
+            Self::RestoreFailed { .. } | Self::RestoreOverData(_) => "RestoreFailed",
+            Self::AccessInvalid(_) => "AccessInvalid",
+            Self::Unauthorized { .. } => "Unauthorized",
+            Self::PodBlocked(_) => "PodBlocked",
             Self::SharedMachine(_) => "SharedMachine",
         }
     }
@@ -280,6 +298,9 @@ impl Refusal {
             | Self::OperationRefused { .. }
             | Self::OperationFailed { .. }
             | Self::RestoreFailed { .. }
+            | Self::RestoreOverData(_)
+            | Self::AccessInvalid(_)
+            | Self::Unauthorized { .. }
             | Self::SharedMachine(_) => condition::DEGRADED,
             Self::NotFormable(_)
             | Self::TooFewMachines { .. }
@@ -290,6 +311,7 @@ impl Refusal {
             | Self::ChangeWaits(_)
             | Self::Unidentified(_)
             | Self::NoMajority(_)
+            | Self::PodBlocked(_)
             | Self::RingNotHealthy(_) => condition::PROGRESSING,
         }
     }

@@ -129,7 +129,7 @@ pub fn go_on(seen: &Snapshot, view: &View, operation: &Operation) -> Doing {
 fn recorded(view: &View) -> bool {
     view.ours.values().any(|answer| match &answer.pod.node {
         NodeSeen::Answered(node) => matches!(node.operation, OperationSeen::Known(_)),
-        NodeSeen::Unasked | NodeSeen::Silent(_) => false,
+        NodeSeen::Unasked | NodeSeen::Silent(_) | NodeSeen::Denied(_) => false,
     })
 }
 

@@ -17,6 +17,10 @@ use crate::crd::{RestoreStatus, RunPhase};
 use crate::render::{jobs, names};
 use crate::snapshot::{JobSeen, JobState, Snapshot};
 
+/// Part of the message with which `kvasir backup restore` refuses a bucket that is in use.
+const NOT_EMPTY: &str = "already contains data";
+const RETAINED: &str = "the volumes already contain data, so nothing was restored: remove spec.restoreFrom to use that data";
+
 /// What the status says of the restore.
 pub fn record(seen: &Snapshot, view: &View) -> Option<RestoreStatus> {
     let old = seen.cluster.status.as_ref().and_then(|status| status.restore.clone());
@@ -27,6 +31,10 @@ pub fn record(seen: &Snapshot, view: &View) -> Option<RestoreStatus> {
         let record = of_job(job);
         if job.inputs == jobs::ABANDON {
             return Some(if record.phase == RunPhase::Failed { record } else { abandoning() });
+        }
+        // A cluster that was formed for this restore would be locked.
+        if lock(view).is_none() && record.message.contains(NOT_EMPTY) {
+            return Some(RestoreStatus { message: RETAINED.to_owned(), ..record });
         }
         let picked = lock(view)
             .and_then(|lock| Some(lock.source.as_ref()?.backup.chars().take(255).collect()));
@@ -105,15 +113,17 @@ pub fn step(
     sleeps: bool,
 ) -> Option<Step> {
     let record = record.filter(|record| record.phase != RunPhase::Succeeded)?;
-    let Some(job) = &seen.restore else {
-        let job = || match &seen.cluster.spec.restore_from {
-            Some(asked) => jobs::restore(&seen.cluster, asked),
-            None => jobs::abandon(&seen.cluster),
-        };
-        let due = record.phase == RunPhase::Running && !sleeps;
-        return due.then(|| Step::CreateJob(Box::new(job())));
+    let wanted = match &seen.cluster.spec.restore_from {
+        Some(asked) => jobs::restore(&seen.cluster, asked),
+        None => jobs::abandon(&seen.cluster),
     };
-    let useless = !is_for(seen, view, job) || (sleeps && job.state == JobState::Active);
+    let Some(job) = &seen.restore else {
+        let due = record.phase == RunPhase::Running && !sleeps;
+        return due.then(|| Step::CreateJob(Box::new(wanted)));
+    };
+    let useless = !is_for(seen, view, job)
+        || (sleeps && job.state == JobState::Active)
+        || jobs::is_superseded(job, &wanted);
     (useless && is_ours(seen, job) && !job.deleting)
         .then(|| Step::DeleteJob { name: job.name.clone(), uid: job.uid.clone() })
 }
@@ -121,6 +131,9 @@ pub fn step(
 /// A restore that was given up.
 pub fn failed(seen: &Snapshot, record: Option<&RestoreStatus>) -> Option<Refusal> {
     let record = record.filter(|record| record.phase == RunPhase::Failed)?;
+    if record.message == RETAINED {
+        return Some(Refusal::RestoreOverData(record.message.clone()));
+    }
     let job = names::restore(&seen.cluster);
     Some(Refusal::RestoreFailed { why: record.message.clone(), job })
 }

@@ -106,6 +106,9 @@ fn quiet(seen: &Snapshot, view: &View, pod: &PodSeen) -> Result<(), String> {
             .then_some(())
             .ok_or_else(|| format!("the node in {} is not responding", pod.name));
     }
+    if super::access::refusal(seen).is_some() {
+        return Err("the access file cannot be used: see the Degraded condition".to_owned());
+    }
     view.healthy()?;
     if view.newest().is_some_and(|status| status.partitions.moving > 0) {
         return Err("data is moving between nodes".to_owned());

@@ -12,13 +12,13 @@ use kvasir_core::admin_api::{Liveness, NodeStatus as Row, Verdict};
 use super::desired::updated;
 use super::refusal::Refusal;
 use super::view::{View, initialized};
-use super::{certificates, hibernate, lost_workers, moves, rebalance, repair, volumes};
+use super::{access, certificates, hibernate, lost_workers, moves, rebalance, repair, volumes};
 use crate::crd::{
     KVClusterStatus, NodeState, NodeStatus, Operation, OperationStep, OperationType, RestoreStatus,
     RingStatus, RunPhase, condition,
 };
 use crate::render::names;
-use crate::snapshot::{Failure, PodSeen, Snapshot};
+use crate::snapshot::{Failure, NodeSeen, PodSeen, Snapshot};
 
 /// What the conditions are made from, besides the snapshot.
 #[derive(Debug)]
@@ -54,6 +54,7 @@ pub fn status(seen: &Snapshot, found: &Findings) -> KVClusterStatus {
         repair: repair::record(seen, view, found.operation.as_ref()),
         restore: found.restored.clone(),
         tls: certificates::told(seen),
+        access: Some(access::state(seen)),
         ..KVClusterStatus::default()
     };
     let verdicts = Verdicts::of(seen, found, &status);
@@ -225,7 +226,7 @@ impl Verdicts {
             Some(refusal) => no(refusal.reason(), refusal.to_string()),
             None => yes("Accepted", "the spec is valid"),
         };
-        let degraded = match refusal(found, condition::DEGRADED) {
+        let degraded = match refused_operation(found).or(refusal(found, condition::DEGRADED)) {
             Some(refusal) => yes(refusal.reason(), refusal.to_string()),
             None => no("AsExpected", "no problems detected"),
         };
@@ -234,7 +235,7 @@ impl Verdicts {
             degraded,
             available: match hibernate::wanted_now(seen) {
                 true => no(condition::HIBERNATED, "spec.hibernated is true: the nodes are stopped"),
-                false => available(found.view),
+                false => available(seen, found),
             },
             progressing: progressing(seen, found, status),
             initialized: if initialized(seen) || found.view.cluster_id.is_some() {
@@ -243,7 +244,7 @@ impl Verdicts {
                 no("NotFormed", "the cluster is not formed yet")
             },
             paused: if seen.cluster.spec.paused {
-                yes("Asked", "spec.paused is true: the operator makes no changes")
+                yes("Asked", "spec.paused is true: the operator changes nothing but users")
             } else {
                 no("NotAsked", "spec.paused is false")
             },
@@ -348,9 +349,26 @@ fn refusal<'a>(found: &'a Findings, kind: &str) -> Option<&'a Refusal> {
     found.refusals.iter().find(|refusal| refusal.condition() == kind)
 }
 
-fn available(view: &View) -> Verdict3 {
-    let Some(newest) = view.newest() else {
-        return no("NoAnswer", "no node of the cluster responds");
+/// It comes before the fault that the operation was to repair, because nothing happens until somebody acts on it.
+fn refused_operation<'a>(found: &'a Findings) -> Option<&'a Refusal> {
+    found.refusals.iter().find(|refusal| matches!(refusal, Refusal::OperationRefused { .. }))
+}
+
+fn available(seen: &Snapshot, found: &Findings) -> Verdict3 {
+    let Some(newest) = found.view.newest() else {
+        if let Some(denied) =
+            found.refusals.iter().find(|it| matches!(it, Refusal::Unauthorized { .. }))
+        {
+            return ("Unknown", denied.reason().to_owned(), denied.to_string());
+        }
+        let why = seen.pods.values().find_map(|pod| match &pod.node {
+            NodeSeen::Silent(why) => Some(format!(": {why}")),
+            _ => None,
+        });
+        return no(
+            "NoAnswer",
+            format!("no node of the cluster responds{}", why.unwrap_or_default()),
+        );
     };
     let sentence = newest.safety.sentence.clone();
     match newest.safety.verdict {
@@ -374,7 +392,10 @@ fn progressing(seen: &Snapshot, found: &Findings, status: &KVClusterStatus) -> V
         };
     }
     // Often a pod without a worker is what the rest waits for, or what it is done for.
-    let unplaced = found.refusals.iter().find(|it| matches!(it, Refusal::Unplaced { .. }));
+    let unplaced = found
+        .refusals
+        .iter()
+        .find(|it| matches!(it, Refusal::Unplaced { .. } | Refusal::PodBlocked(_)));
     let beside = |what: String| match unplaced {
         Some(unplaced) => format!("{what}; {unplaced}"),
         None => what,
@@ -382,6 +403,9 @@ fn progressing(seen: &Snapshot, found: &Findings, status: &KVClusterStatus) -> V
     // A repair changes nothing that anybody would wait for: the cluster is as it is wanted meanwhile.
     let under_way = found.operation.as_ref().filter(|o| o.kind != OperationType::Repair);
     if let Some(operation) = under_way {
+        if let Some(refused) = refused_operation(found).filter(|_| !operation.refusal.is_empty()) {
+            return no(refused.reason(), refused.to_string());
+        }
         let (reason, what) = doing(operation);
         let moved = operation.moved();
         let what = if moved.is_empty() { what } else { format!("{what}: {moved}") };
@@ -394,7 +418,9 @@ fn progressing(seen: &Snapshot, found: &Findings, status: &KVClusterStatus) -> V
     };
     if let Some(refusal) = waiting {
         return match refusal {
-            Refusal::Unplaced { .. } => yes(refusal.reason(), refusal.to_string()),
+            Refusal::Unplaced { .. } | Refusal::PodBlocked(_) => {
+                yes(refusal.reason(), refusal.to_string())
+            }
             _ => yes(refusal.reason(), beside(refusal.to_string())),
         };
     }

@@ -10,6 +10,7 @@ use k8s_openapi::jiff::Timestamp;
 use kvasir_core::admin_api::{InitRequest, OperationKind, OperationRequest};
 use serde_json::Value;
 
+use crate::access::SecretData;
 use crate::certificates::Change;
 use crate::crd::KVClusterStatus;
 use crate::snapshot::ObjectName;
@@ -58,6 +59,16 @@ pub enum Step {
         /// The time from which a new certificate counts.
         at: Timestamp,
     },
+    /// Write the access file that the nodes mount.
+    WriteAccess {
+        /// The Secret with its name and labels.
+        secret: Box<Value>,
+        /// The version that it replaces; empty if there is none.
+        instead_of: String,
+        data: SecretData,
+    },
+    /// Let a Secret be deleted together with the `KVCluster`, or not any more.
+    OwnSecret { name: String, uid: String, owned: bool },
     /// Delete an object that is not wanted any more.
     Delete {
         object: ObjectName,
@@ -161,7 +172,10 @@ impl Step {
             Self::Apply(object) => format!("apply {}", name(object)),
             Self::CreateToken(object) => format!("create {}", name(object)),
             Self::MakeAuthority { secret, .. } => format!("create a CA in {}", name(secret)),
-            Self::WriteCertificates { secret, .. } => format!("write {}", name(secret)),
+            Self::OwnSecret { name, .. } => format!("apply the retention policy to Secret {name}"),
+            Self::WriteCertificates { secret, .. } | Self::WriteAccess { secret, .. } => {
+                format!("write {}", name(secret))
+            }
             Self::Delete { object, .. } => format!("delete {} {}", object.kind, object.name),
             Self::CreateJob(job) => format!("create {}", name(job)),
             Self::DeleteJob { name, .. } => format!("delete Job {name}"),
@@ -192,6 +206,8 @@ impl Step {
             Self::CreateToken(_) => "create_token",
             Self::MakeAuthority { .. } => "make_authority",
             Self::WriteCertificates { .. } => "write_certificates",
+            Self::WriteAccess { .. } => "write_access",
+            Self::OwnSecret { .. } => "own_secret",
             Self::Delete { .. } => "delete",
             Self::CreateJob(_) => "create_job",
             Self::DeleteJob { .. } => "delete_job",
@@ -216,6 +232,8 @@ impl Step {
                 | Self::CreateToken(_)
                 | Self::MakeAuthority { .. }
                 | Self::WriteCertificates { .. }
+                | Self::WriteAccess { .. }
+                | Self::OwnSecret { .. }
                 | Self::Delete { .. }
                 | Self::CreateJob(_)
                 | Self::DeleteJob { .. }
@@ -233,7 +251,9 @@ impl Step {
         let kinds = ["ConfigMap", "ServiceAccount"];
         match self {
             Self::Apply(object) => kinds.iter().any(|kind| object["kind"] == *kind),
-            Self::WriteCertificates { instead_of, .. } => instead_of.is_empty(),
+            Self::WriteCertificates { instead_of, .. } | Self::WriteAccess { instead_of, .. } => {
+                instead_of.is_empty()
+            }
             step => matches!(step, Self::CreateToken(_)),
         }
     }

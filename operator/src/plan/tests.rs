@@ -167,6 +167,8 @@ impl Scene {
             }))
         };
         PodSeen {
+            access_secret: String::new(),
+            tls_secret: String::new(),
             name: format!("demo-default-{number}"),
             uid: format!("pod-{number}-{}", scene.image),
             rack: "default".into(),
@@ -222,6 +224,8 @@ impl Scene {
         let volumes = (0..count).map(volume).map(|volume| (volume.name.clone(), volume));
         let pods = (0..count).map(|number| self.pod(number)).map(|pod| (pod.name.clone(), pod));
         let snapshot = Snapshot {
+            access: None,
+            blocked: None,
             now: "2026-01-01T00:00:00Z".parse().unwrap(),
             cluster,
             sets: BTreeMap::from([("default".to_owned(), set)]),

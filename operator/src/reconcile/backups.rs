@@ -1,18 +1,13 @@
 //! Reconciles a `KVBackup` or `KVBackupSchedule` in the same order as a cluster: observe, plan, status, one write.
 
-use std::fmt::Debug;
 use std::time::Duration;
 
-use kube::api::Api;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
-
 use super::{Operator, PassError};
-use crate::apply::ApplyError;
 use crate::crd::{KVBackup, KVBackupSchedule, KVCluster, RunPhase, condition};
 use crate::events;
-use crate::observe::{answered, jobs, object};
+use crate::observe::{jobs, object};
 use crate::plan::backup::{job_name, once, schedule};
+use crate::snapshot::{JobSeen, JobState};
 
 /// How soon a backup that is not over, or a schedule that waits for its cluster, is looked at again.
 const BUSY: Duration = Duration::from_secs(5);
@@ -28,6 +23,7 @@ impl Operator {
         &self,
         namespace: &str,
         name: &str,
+        refused: Option<String>,
     ) -> Result<Option<Duration>, PassError> {
         let Some(backup) = self.read::<KVBackup>(namespace, name).await? else { return Ok(None) };
         let old = backup.status.clone().unwrap_or_default();
@@ -41,7 +37,7 @@ impl Operator {
             Some(_) => None,
             None => jobs::backing_up(client, namespace, &backup.spec.cluster).await?,
         };
-        let seen = once::Seen { now: (self.clock)(), backup, cluster, job, other };
+        let seen = once::Seen { now: (self.clock)(), backup, cluster, job, other, refused };
         let (status, job) = once::plan(&seen);
         if Some(&status) != seen.backup.status.as_ref() {
             let mut object = seen.backup.clone();
@@ -50,11 +46,10 @@ impl Operator {
             self.say(&seen.backup, &events::of_backup(old.phase, &status)).await;
         }
         if let Some(job) = job {
-            self.allowed()?;
-            let made = self.hands.create_job(&job, "create the Job of a backup").await;
-            self.metrics.took("create_job", made.as_ref().err().map(ApplyError::reason));
-            made.map_err(PassError::Write)?;
+            self.perform("create_job", self.hands.create_job(&job, "create the Job of a backup"))
+                .await?;
         }
+        self.delete_superseded(namespace, once::superseded(&seen)).await?;
         let is_over = matches!(status.phase, RunPhase::Succeeded | RunPhase::Failed);
         Ok((!is_over).then_some(BUSY))
     }
@@ -94,39 +89,29 @@ impl Operator {
         let success = status.last_successful_time.as_ref().map(|at| at.0.as_second());
         self.metrics.set_schedule((namespace, name), &cluster_name, success, is_overdue);
         if let Some(cron) = cron {
-            self.allowed()?;
-            let made = self.hands.apply_cron(&cron, "apply the CronJob of a schedule").await;
-            self.metrics.took("apply_cron_job", made.as_ref().err().map(ApplyError::reason));
-            made.map_err(PassError::Write)?;
+            self.perform(
+                "apply_cron_job",
+                self.hands.apply_cron(&cron, "apply the CronJob of a schedule"),
+            )
+            .await?;
         }
-        let waits = seen.cluster.as_ref().is_none_or(KVCluster::awaits_restore);
+        self.delete_superseded(namespace, schedule::superseded(&seen)).await?;
+        // The pods and events of a Job are not watched.
+        let waits = seen.cluster.as_ref().is_none_or(KVCluster::awaits_restore)
+            || seen.jobs.iter().any(|job| job.state == JobState::Active);
         Ok(Some(if waits { BUSY } else { AT_REST }))
     }
 
-    /// The object, unless it is gone or about to go: what belongs to it goes along.
-    async fn read<K>(&self, namespace: &str, name: &str) -> Result<Option<K>, PassError>
-    where
-        K: kube::Resource<Scope = kube::core::NamespaceResourceScope, DynamicType = ()>
-            + Clone
-            + Debug
-            + DeserializeOwned,
-    {
-        let api: Api<K> = Api::namespaced(self.hands.client.clone(), namespace);
-        let read = answered(api.get_opt(name)).await?;
-        Ok(read.filter(|object| object.meta().deletion_timestamp.is_none()))
-    }
-
-    /// Writes a status, if the object still is the one that was read.
-    async fn write<K>(&self, object: &K) -> Result<(), PassError>
-    where
-        K: kube::Resource<Scope = kube::core::NamespaceResourceScope, DynamicType = ()>
-            + Clone
-            + Debug
-            + DeserializeOwned
-            + Serialize,
-    {
-        self.allowed()?;
-        self.metrics.wrote("status");
-        self.hands.replace_status(object).await.map(drop).map_err(PassError::Status)
+    async fn delete_superseded(
+        &self,
+        namespace: &str,
+        job: Option<&JobSeen>,
+    ) -> Result<(), PassError> {
+        let Some(job) = job else { return Ok(()) };
+        self.perform(
+            "delete_job",
+            self.hands.delete_job(namespace, (&job.name, &job.uid), "delete a stuck Job"),
+        )
+        .await
     }
 }

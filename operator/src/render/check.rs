@@ -6,7 +6,7 @@ use kvasir_certificates::Holder;
 use kvasir_core::quorum::LevelError;
 use serde_json::Value;
 
-use super::{names, racks};
+use super::{jobs, names, racks};
 use crate::crd::KVClusterSpec;
 
 /// Why a spec cannot be carried out. Nothing was changed; the message says what to do.
@@ -51,6 +51,11 @@ pub enum Invalid {
         "spec.podTemplate.{0} is not supported: use metadata.labels, metadata.annotations or spec"
     )]
     UnknownPart(String),
+    /// Something in `jobs.podTemplate` that would have no effect.
+    #[error(
+        "spec.jobs.podTemplate{0} is not supported: see `kubectl explain kvc.spec.jobs.podTemplate`"
+    )]
+    UnknownJobPart(String),
 }
 
 impl Invalid {
@@ -64,7 +69,7 @@ impl Invalid {
             Self::ReservedPart(_) => "ReservedPodTemplate",
             Self::ReservedMetadata(_) => "ReservedMetadata",
             Self::BadName(_) => "BadName",
-            Self::UnknownPart(_) => "UnknownPodTemplate",
+            Self::UnknownPart(_) | Self::UnknownJobPart(_) => "UnknownPodTemplate",
         }
     }
 }
@@ -124,6 +129,7 @@ pub fn check(spec: &KVClusterSpec) -> Vec<Invalid> {
         found.extend(level.err().map(|why| Invalid::BadLevel { field, why }));
     }
     settings(spec, &mut found);
+    job_template("", &Value::Object(spec.jobs.pod_template.clone()), &mut found);
     let names = spec.tls.iter().flat_map(|tls| &tls.extra_names);
     found.extend(names.filter_map(|name| Some(Invalid::BadName(refused_name(name)?))));
     let given = &spec.object_metadata;
@@ -145,6 +151,19 @@ pub fn check(spec: &KVClusterSpec) -> Vec<Invalid> {
         }
     }
     found
+}
+
+fn job_template(path: &str, value: &Value, found: &mut Vec<Invalid>) {
+    let leads_on = jobs::INHERITED.iter().any(|known| known.starts_with(&format!("{path}/")));
+    match value.as_object() {
+        _ if jobs::INHERITED.contains(&path) => {}
+        Some(fields) if leads_on => {
+            for (field, value) in fields {
+                job_template(&format!("{path}/{field}"), value, found);
+            }
+        }
+        _ => found.push(Invalid::UnknownJobPart(path.replace('/', "."))),
+    }
 }
 
 fn refused_name(name: &str) -> Option<String> {

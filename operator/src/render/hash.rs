@@ -43,6 +43,9 @@ pub fn inputs(spec: &KVClusterSpec, rack: &Rack) -> String {
     if let Some(access) = &spec.access {
         asked["access"] = json!(access);
     }
+    if spec.restart_revision != 0 {
+        asked["restartRevision"] = json!(spec.restart_revision);
+    }
     of(&asked)
 }
 

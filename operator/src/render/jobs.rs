@@ -2,14 +2,24 @@
 
 use serde_json::{Value, json};
 
+use super::overlay::overlay;
 use super::workload::{confined, security};
 use super::{add_metadata, certificates, hash, names, owner};
-use crate::crd::{
-    KVBackup, KVBackupSchedule, KVCluster, Place, RestoreFrom, S3Place, TlsLevel, VolumePlace,
-};
+use crate::crd::{KVBackup, KVBackupSchedule, KVCluster, Place, RestoreFrom, S3Place, VolumePlace};
+use crate::snapshot::JobSeen;
 
 /// The command, and the inputs, of the Job that abandons a restore.
 pub const ABANDON: &str = "abandon";
+/// The parts of the nodes' `podTemplate` that Jobs inherit. Labels and pod affinity are meant for the nodes alone.
+pub const INHERITED: [&str; 7] = [
+    "/metadata/annotations",
+    "/spec/nodeSelector",
+    "/spec/tolerations",
+    "/spec/affinity/nodeAffinity",
+    "/spec/priorityClassName",
+    "/spec/runtimeClassName",
+    "/spec/schedulerName",
+];
 /// Where the report goes: Kubernetes keeps it with the pod.
 const REPORT: &str = "/dev/termination-log";
 /// Variable with the name of the Job.
@@ -54,8 +64,8 @@ pub fn backup(cluster: &KVCluster, asked: &KVBackup) -> Value {
         deadline: spec.active_deadline_seconds,
     };
     let name = names::backup(asked.metadata.name.as_deref().unwrap_or_default());
-    let mut job = object(cluster, "Job", &name, owned_by(asked));
-    job["spec"] = run.job();
+    let mut job = object(cluster, "Job", &name, owner(asked));
+    run.fill(&mut job);
     job
 }
 
@@ -73,15 +83,16 @@ pub fn schedule(cluster: &KVCluster, asked: &KVBackupSchedule) -> Value {
     let own_name = asked.metadata.name.as_deref().unwrap_or_default();
     let mut labels = labels(cluster);
     labels[names::SCHEDULE] = json!(own_name);
-    let mut cron = object(cluster, "CronJob", &names::backup(own_name), owned_by(asked));
+    let mut cron = object(cluster, "CronJob", &names::backup(own_name), owner(asked));
     cron["metadata"]["labels"] = labels.clone();
     cron["spec"] = json!({
         "schedule": spec.schedule,
         "suspend": spec.suspend || cluster.spec.hibernated || cluster.awaits_restore(),
         "concurrencyPolicy": "Forbid",
         "startingDeadlineSeconds": LATE,
-        "jobTemplate": {"metadata": {"labels": labels}, "spec": run.job()},
+        "jobTemplate": {"metadata": {"labels": labels}},
     });
+    run.fill(&mut cron["spec"]["jobTemplate"]);
     if let Some(zone) = &spec.time_zone {
         cron["spec"]["timeZone"] = json!(zone);
     }
@@ -125,7 +136,7 @@ pub fn abandon(cluster: &KVCluster) -> Value {
 fn restore_job(run: &Run, inputs: &str) -> Value {
     let mut job = object(run.cluster, "Job", &names::restore(run.cluster), owner(run.cluster));
     job["metadata"]["annotations"][names::INPUTS] = json!(inputs);
-    job["spec"] = run.job();
+    run.fill(&mut job);
     job
 }
 
@@ -175,26 +186,17 @@ fn labels(cluster: &KVCluster) -> Value {
     Value::Object(labels)
 }
 
-fn owned_by<K: kube::Resource<DynamicType = ()>>(asked: &K) -> Value {
-    json!({
-        "apiVersion": K::api_version(&()),
-        "kind": K::kind(&()),
-        "name": asked.meta().name,
-        "uid": asked.meta().uid,
-        "controller": true,
-        "blockOwnerDeletion": false,
-    })
-}
-
-/// Whether the nodes take encrypted connections of clients now.
-fn is_encrypted(cluster: &KVCluster) -> bool {
-    let Some(tls) = &cluster.spec.tls else { return false };
-    let in_force = cluster.status.as_ref().and_then(|status| status.tls.as_ref());
-    let level = in_force.map_or(tls.levels().clients, |state| state.clients);
-    !tls.is_kept() || level != TlsLevel::Off
+/// Whether a Job is stuck on a spec that has changed since. Jobs are immutable, so it has to be replaced.
+pub fn is_superseded(job: &JobSeen, wanted: &Value) -> bool {
+    job.is_stuck() && wanted["metadata"]["annotations"][names::RENDERED] != job.spec_hash
 }
 
 impl Run<'_> {
+    fn fill(&self, job: &mut Value) {
+        job["spec"] = self.job();
+        job["metadata"]["annotations"][names::RENDERED] = json!(hash::of(&job["spec"]));
+    }
+
     /// `spec` of the Job.
     fn job(&self) -> Value {
         let mut labels = names::labels(self.cluster);
@@ -203,6 +205,17 @@ impl Run<'_> {
         labels.insert(names::JOB_OF.to_owned(), json!(names::cluster(self.cluster)));
         let mut template = json!({"metadata": {"labels": labels}, "spec": self.pod()});
         add_metadata(&mut template, &self.cluster.spec.object_metadata);
+        let spec = &self.cluster.spec;
+        let (own, nodes) = (json!(spec.jobs.pod_template), json!(spec.pod_template));
+        for path in INHERITED {
+            if let Some(value) = own.pointer(path).or(nodes.pointer(path)) {
+                overlay(
+                    path.split('/').skip(1).fold(&mut template, |at, field| &mut at[field]),
+                    value,
+                );
+            }
+        }
+        overlay(&mut template["spec"]["containers"][0]["resources"], &json!(spec.jobs.resources));
         json!({
             "backoffLimit": TRIES,
             "activeDeadlineSeconds": self.deadline,
@@ -260,10 +273,7 @@ impl Run<'_> {
     }
 
     fn arguments(&self) -> Vec<String> {
-        let (name, encrypted) = (names::cluster(self.cluster), is_encrypted(self.cluster));
-        let namespace = self.cluster.metadata.namespace.as_deref().unwrap_or("default");
-        let scheme = if encrypted { "https" } else { "http" };
-        let server = format!("--server={scheme}://{name}.{namespace}.svc:{}", names::HTTP);
+        let server = format!("--server={}", names::url(self.cluster));
         let mut all = vec!["backup".to_owned()];
         // Kubernetes would put a variable in the place of `$(NAME)`.
         all.extend(self.words.iter().map(|word| word.replace("$(", "$$(")));
@@ -273,7 +283,7 @@ impl Run<'_> {
         }
         all.push(server);
         all.extend(self.place.map(|_| format!("--report={REPORT}")));
-        if encrypted {
+        if self.cluster.serves_tls() {
             all.push(format!("--ca={CA_DIR}/{}", certificates::AUTHORITIES));
         }
         if self.with_token {
@@ -297,7 +307,7 @@ impl Run<'_> {
             let secret = names::token_secret(self.cluster);
             all.push(read("admin", json!({"secret": {"secretName": secret}}), ADMIN_DIR));
         }
-        if let Some(tls) = self.cluster.spec.tls.as_ref().filter(|_| is_encrypted(self.cluster)) {
+        if let Some(tls) = self.cluster.spec.tls.as_ref().filter(|_| self.cluster.serves_tls()) {
             let source = match &tls.secret_name {
                 Some(secret) => authorities(secret),
                 None => json!({"configMap": {"name": names::authorities(self.cluster)}}),

@@ -16,6 +16,7 @@ pub mod names;
 mod network;
 mod overlay;
 pub mod racks;
+pub mod user;
 mod workload;
 
 use std::collections::BTreeMap;
@@ -23,11 +24,11 @@ use std::collections::BTreeMap;
 use kube::Resource;
 use serde_json::{Value, json};
 
-pub use certificates::certified_names;
+pub use certificates::{AUTHORITIES, certified_names};
 pub use hash::inputs;
 pub use workload::peer_address;
 
-use crate::crd::{KVCluster, ObjectMetadata, Rack};
+use crate::crd::{KVCluster, Keep, ObjectMetadata, Rack};
 use crate::snapshot::{ObjectName, Surroundings};
 
 /// What objects are made from.
@@ -71,7 +72,18 @@ pub fn objects(wanted: Wanted) -> Vec<Value> {
 
 /// The Secret with the admin token, without the token: whoever creates it draws one.
 pub fn token_secret(cluster: &KVCluster) -> Value {
-    secret(cluster, &names::token_secret(cluster))
+    lasting_secret(cluster, &names::token_secret(cluster))
+}
+
+/// An empty Secret that is retained if the volumes are.
+pub fn lasting_secret(cluster: &KVCluster, name: &str) -> Value {
+    let mut secret = secret(cluster, name);
+    if cluster.spec.storage.retention.when_deleted == Keep::Retain
+        && let Some(metadata) = secret["metadata"].as_object_mut()
+    {
+        metadata.remove("ownerReferences");
+    }
+    secret
 }
 
 /// A Secret of the cluster, with nothing in it.
@@ -132,12 +144,12 @@ fn add_metadata(object: &mut Value, given: &ObjectMetadata) {
 
 /// The owner reference to the resource, by UID. It does not block the deletion of the resource: that
 /// would take one right more where owner references are guarded.
-pub fn owner(cluster: &KVCluster) -> Value {
+pub fn owner<K: Resource<DynamicType = ()>>(resource: &K) -> Value {
     json!({
-        "apiVersion": KVCluster::api_version(&()),
-        "kind": KVCluster::kind(&()),
-        "name": names::cluster(cluster),
-        "uid": cluster.metadata.uid.as_deref().unwrap_or_default(),
+        "apiVersion": K::api_version(&()),
+        "kind": K::kind(&()),
+        "name": resource.meta().name.as_deref().unwrap_or_default(),
+        "uid": resource.meta().uid.as_deref().unwrap_or_default(),
         "controller": true,
         "blockOwnerDeletion": false,
     })

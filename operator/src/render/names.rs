@@ -5,7 +5,7 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::crd::KVCluster;
+use crate::crd::{KVCluster, KVUser};
 
 /// Label: the name of the `KVCluster`. The selector of everything.
 pub const CLUSTER: &str = "kvasir.dev/cluster";
@@ -18,6 +18,10 @@ pub const DATACENTER: &str = "kvasir.dev/datacenter";
 pub const JOB_OF: &str = "kvasir.dev/job-of";
 /// Label of the Jobs that a `KVBackupSchedule` begins.
 pub const SCHEDULE: &str = "kvasir.dev/backup-schedule";
+/// Label of the Secrets of a `KVUser`: its name.
+pub const USER: &str = "kvasir.dev/user";
+/// Label of everything that the operator creates.
+pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// Annotation of a pod, or of a Job: hash of what a person asked for in its template.
 pub const INPUTS: &str = "kvasir.dev/inputs";
 /// Annotation of a template and of the pods that are made from it: when `kubectl rollout restart` was last called.
@@ -76,6 +80,42 @@ pub fn token_secret(owner: &KVCluster) -> String {
     format!("{}-admin", cluster(owner))
 }
 
+/// The Secret with the access file that the nodes mount.
+pub fn access(owner: &KVCluster) -> String {
+    format!("{}-generated-access", cluster(owner))
+}
+
+/// The Secret that a user's applications mount.
+pub fn connection(user: &KVUser) -> String {
+    let name = user.metadata.name.as_deref().unwrap_or_default();
+    user.spec.secret_name.clone().unwrap_or_else(|| format!("{name}-kvasir"))
+}
+
+/// The Secret with a user's tokens. No pod mounts it.
+pub fn user_tokens(user: &KVUser) -> String {
+    format!("{}-kvasir-tokens", user.metadata.name.as_deref().unwrap_or_default())
+}
+
+/// The DNS name of the client Service.
+pub fn service_host(owner: &KVCluster) -> String {
+    format!("{}.{}.svc", cluster(owner), owner.metadata.namespace.as_deref().unwrap_or("default"))
+}
+
+/// The URL of the HTTP API.
+pub fn url(owner: &KVCluster) -> String {
+    let scheme = if owner.serves_tls() { "https" } else { "http" };
+    format!("{scheme}://{}:{HTTP}", service_host(owner))
+}
+
+/// The DNS name of a node's pod.
+pub fn pod_host(owner: &KVCluster, pod: &str) -> String {
+    format!(
+        "{pod}.{}.{}.svc",
+        peers(owner),
+        owner.metadata.namespace.as_deref().unwrap_or("default")
+    )
+}
+
 /// The Job that restores a backup into the cluster.
 pub fn restore(owner: &KVCluster) -> String {
     format!("{}-restore", cluster(owner))
@@ -115,7 +155,7 @@ pub fn labels(owner: &KVCluster) -> Map<String, Value> {
         CLUSTER: cluster(owner),
         "app.kubernetes.io/name": "kvasir",
         "app.kubernetes.io/instance": cluster(owner),
-        "app.kubernetes.io/managed-by": OPERATOR,
+        MANAGED_BY: OPERATOR,
     });
     match labels {
         Value::Object(labels) => labels,

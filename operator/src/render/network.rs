@@ -64,12 +64,13 @@ pub fn policy(cluster: &KVCluster, surroundings: &Surroundings) -> Option<Value>
         true => json!([port(names::HTTP)[0], port(names::REDIS)[0]]),
         false => port(names::HTTP),
     };
-    let mut admin = vec![json!({
+    let operator = json!({
         "namespaceSelector": {
             "matchLabels": {"kubernetes.io/metadata.name": surroundings.operator_namespace},
         },
         "podSelector": {"matchLabels": {"app.kubernetes.io/name": names::OPERATOR}},
-    })];
+    });
+    let mut admin = vec![operator.clone()];
     admin.extend(asked.metrics.iter().map(|peer| json!(peer)));
     if asked.metrics.is_empty() && cluster.spec.monitoring.pod_monitor {
         // Where Prometheus runs is not known; whatever changes something there needs the token.
@@ -81,6 +82,8 @@ pub fn policy(cluster: &KVCluster, surroundings: &Surroundings) -> Option<Value>
         // Backups are clients too, wherever others come from.
         let jobs = json!({names::JOB_OF: names::cluster(cluster)});
         from.push(json!({"podSelector": {"matchLabels": jobs}}));
+        // So is the operator, for KVBuckets.
+        from.push(operator);
         clients["from"] = json!(from);
     }
     let peers = json!([{"podSelector": {"matchLabels": names::selector(cluster)}}]);

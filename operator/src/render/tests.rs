@@ -105,7 +105,11 @@ fn the_environment_is_what_check_refuses_in_config() {
     let env = &set["spec"]["template"]["spec"]["containers"][0]["env"];
     for variable in env.as_array().unwrap() {
         let name = variable["name"].as_str().unwrap();
-        let Some(setting) = name.strip_prefix("KVASIR_") else { continue };
+        // The token file is a default of the command line, not a setting.
+        let Some(setting) = name.strip_prefix("KVASIR_").filter(|rest| *rest != "TOKEN_FILE")
+        else {
+            continue;
+        };
         let (section, key) = setting.split_once("__").unwrap();
         let (section, key) = (section.to_lowercase(), key.to_lowercase());
         let config = json!({"config": {section.as_str(): {key.as_str(): "x"}}});
@@ -385,7 +389,7 @@ fn the_network_policy_lets_in_whom_the_spec_names() {
         "networkPolicy": {"clients": web, "metrics": prometheus},
     }));
     let backups = json!({"podSelector": {"matchLabels": {names::JOB_OF: "demo"}}});
-    assert_eq!((clients, &admin[1]), (Some(json!([web[0], backups])), &prometheus[0]));
+    assert_eq!((clients, &admin[1]), (Some(json!([web[0], backups, admin[0]])), &prometheus[0]));
     assert_eq!(admin.len(), 2);
 }
 
@@ -457,7 +461,7 @@ fn certificates_and_users_come_from_secrets_and_not_from_the_settings() {
         ("kvasir-tls", "certs", "KVASIR_TLS__DIR", "/etc/kvasir/tls", "/etc/kvasir/tls"),
         (
             "kvasir-access",
-            "users",
+            "demo-generated-access",
             "KVASIR_ACCESS__FILE",
             "/etc/kvasir/access/access.yaml",
             "/etc/kvasir/access",

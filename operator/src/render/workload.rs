@@ -28,7 +28,7 @@ const NOTICE: i64 = 5;
 
 /// Where other nodes reach a pod's node (`host:port`).
 pub fn peer_address(cluster: &KVCluster, pod: &str) -> String {
-    format!("{pod}.{}:{}", peers_domain(cluster), names::PEER)
+    format!("{}:{}", names::pod_host(cluster, pod), names::PEER)
 }
 
 fn peers_domain(cluster: &KVCluster) -> String {
@@ -121,10 +121,10 @@ fn secured(cluster: &KVCluster) -> Vec<(&str, String, &str, Value)> {
         let secret = tls.secret_name.clone().unwrap_or_else(|| names::certificates(cluster));
         (names::TLS, secret, TLS_DIR, dir)
     });
-    let access = cluster.spec.access.as_ref().map(|access| {
+    let access = cluster.spec.access.as_ref().map(|_| {
         let file = format!("{ACCESS_DIR}/access.yaml");
         let file = json!({"name": "KVASIR_ACCESS__FILE", "value": file});
-        (names::ACCESS, access.secret_name.clone(), ACCESS_DIR, file)
+        (names::ACCESS, names::access(cluster), ACCESS_DIR, file)
     });
     tls.into_iter().chain(access).collect()
 }
@@ -269,6 +269,23 @@ fn environment(cluster: &KVCluster, rack: &Rack) -> Value {
     let weight = (rack.weight != USUAL_WEIGHT).then(|| set(racks::WEIGHT, rack.weight.to_string()));
     let redis = cluster.spec.client_service.redis;
     let redis = redis.then(|| set("KVASIR_REDIS__LISTEN", every(names::REDIS)));
-    all.as_array_mut().into_iter().for_each(|all| all.extend(weight.iter().chain(&redis).cloned()));
+    if let Some(all) = all.as_array_mut() {
+        all.extend(weight.into_iter().chain(redis));
+        all.extend(cli_defaults(cluster).into_iter().map(|(name, value)| set(name, value)));
+    }
+    all
+}
+
+/// Lets `kubectl exec POD -- kvasir ...` work without options.
+fn cli_defaults(cluster: &KVCluster) -> Vec<(&'static str, String)> {
+    let mut all = vec![("KVASIR_TOKEN_FILE", format!("{ADMIN_DIR}/{}", names::TOKEN))];
+    if cluster.spec.tls.is_some() {
+        all.push(("KVASIR_CA", format!("{TLS_DIR}/{}", super::AUTHORITIES)));
+        // Both, because the TLS level changes without a restart.
+        all.push((
+            "KVASIR_URL",
+            format!("https://127.0.0.1:{0},http://127.0.0.1:{0}", names::HTTP),
+        ));
+    }
     all
 }

@@ -14,6 +14,8 @@ pub struct JobSeen {
     pub labels: BTreeMap<String, String>,
     /// Hash of what it was made for (annotation).
     pub inputs: String,
+    /// Hash of its spec (annotation).
+    pub spec_hash: String,
     /// UID of what controls it; empty where nobody does.
     pub controller: String,
     /// Whether it is being deleted.
@@ -82,6 +84,11 @@ impl Report {
 }
 
 impl JobSeen {
+    /// Whether its pod cannot be created, scheduled or started.
+    pub fn is_stuck(&self) -> bool {
+        self.state == JobState::Active && !self.trouble.is_empty() && !self.deleting
+    }
+
     /// When what it does began: whatever was acknowledged before is in a backup.
     pub fn started(&self) -> Option<Timestamp> {
         let reported = self.report.as_ref().and_then(|report| report.started.as_ref());

@@ -17,7 +17,7 @@ fn place() -> Value {
 }
 
 impl Bench {
-    fn ask(&self, plural: &str, name: &str, spec: Value) {
+    pub fn ask(&self, plural: &str, name: &str, spec: Value) {
         let object = json!({"spec": spec});
         let create =
             |store: &mut crate::api::store::Store| store.create(key(plural, NS, name), object);
@@ -31,7 +31,7 @@ impl Bench {
     /// Passes over a backup until it says when to stop.
     async fn back_up(&self, life: &Life, name: &str) -> Value {
         for _ in 0..5 {
-            life.operator.back_up(NS, name).await.expect("a pass");
+            life.operator.back_up(NS, name, None).await.expect("a pass");
             self.world.settle();
         }
         self.object("kvbackups", name).expect("it is there")["status"].clone()
@@ -66,7 +66,7 @@ impl Bench {
     }
 }
 
-fn condition(status: &Value, kind: &str) -> (String, String) {
+pub fn condition(status: &Value, kind: &str) -> (String, String) {
     let conditions = status["conditions"].as_array().expect("conditions");
     let found = conditions.iter().find(|held| held["type"] == kind).expect("of this type");
     let text = |field: &str| found[field].as_str().expect("a text").to_owned();
@@ -338,4 +338,96 @@ async fn a_claim_for_backups_does_not_go_with_the_cluster_whose_label_it_has() {
         bench.object("persistentvolumeclaims", "backups-7").unwrap()["metadata"]["ownerReferences"]
             .is_null()
     );
+}
+
+#[tokio::test]
+async fn a_corrected_schedule_drops_its_stuck_job_but_not_a_running_one() {
+    let bench = Bench::formed(|_| {}).await;
+    let life = bench.life(None);
+    let spec =
+        json!({"cluster": NAME, "schedule": "* * * * *", "place": {"volume": {"claim": "typo"}}});
+    bench.ask("kvbackupschedules", "nightly", spec);
+    bench.keep_schedule(&life).await;
+    let message = "persistentvolumeclaim typo not found";
+    bench.outcome("first", Outcome::Waits { reason: "Unschedulable", message });
+    bench.run_schedule("first");
+    let status = bench.keep_schedule(&life).await;
+    assert_eq!(condition(&status, "Degraded"), held("True", "JobStuck"));
+    assert!(status.to_string().contains(message), "{status}");
+    bench.ask("kvbackups", "one", json!({"cluster": NAME, "place": place()}));
+    assert!(bench.back_up(&life, "one").await["message"].to_string().contains(message));
+
+    bench.change("kvbackupschedules", "nightly", |it| it["spec"]["place"] = place());
+    assert_eq!(condition(&bench.keep_schedule(&life).await, "Degraded").0, "False");
+    assert_eq!(bench.back_up(&life, "one").await["phase"], "Succeeded");
+
+    bench.outcome("second", Outcome::Runs);
+    bench.run_schedule("second");
+    bench.change("kvbackupschedules", "nightly", |it| it["spec"]["keep"] = json!(3));
+    bench.keep_schedule(&life).await;
+    assert_eq!(bench.names("jobs"), ["one-backup", "second"]);
+}
+
+#[tokio::test]
+async fn a_backup_that_a_quota_rejects_says_so_and_starts_once_it_has_limits() {
+    let bench = Bench::formed(|_| {}).await;
+    let life = bench.life(None);
+    bench.ask("kvbackups", "one", json!({"cluster": NAME, "place": place()}));
+    // The world takes no turn, so the Job gets no pod.
+    life.operator.back_up(NS, "one", None).await.unwrap();
+    bench.warn("jobs", "one-backup", "FailedCreate", "must specify limits.cpu");
+    life.operator.back_up(NS, "one", None).await.unwrap();
+    let message = bench.object("kvbackups", "one").unwrap()["status"]["message"].to_string();
+    assert!(message.contains("limits.cpu; adjust spec.jobs"), "{message}");
+    bench.edit(|spec| spec["jobs"]["resources"]["limits"] = json!({"cpu": "1"}));
+    assert_eq!(bench.back_up(&life, "one").await["phase"], "Succeeded");
+    let job = bench.object("jobs", "one-backup").unwrap();
+    assert_eq!(job["spec"]["template"]["spec"]["containers"][0]["resources"]["limits"]["cpu"], "1");
+}
+
+#[tokio::test]
+async fn a_restored_cluster_on_its_retained_volumes_is_told_to_drop_restore_from() {
+    let restored = |spec: &mut Value| spec["restoreFrom"] = json!({"place": place()});
+    let bench = Bench::formed(restored).await;
+    bench.delete("kvclusters", NAME);
+    bench.world.settle();
+    bench.outcome(
+        RESTORE,
+        Outcome::Fails(
+            "nothing was restored: the cluster already contains data; restore into a new cluster",
+        ),
+    );
+    bench.create(restored);
+    bench.rest(&mut bench.life(None)).await;
+    for kind in ["Ready", "Degraded"] {
+        assert!(
+            bench.message(kind).ends_with("remove spec.restoreFrom to use that data"),
+            "{}",
+            bench.status()
+        );
+    }
+    bench.edit(|spec| drop(spec.as_object_mut().unwrap().remove("restoreFrom")));
+    bench.rest(&mut bench.life(None)).await;
+    assert_eq!(bench.condition("Ready").0, "True");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_schedule_is_suspended_as_soon_as_its_cluster_hibernates() {
+    let bench = Bench::formed(|_| {}).await;
+    bench.ask(
+        "kvbackupschedules",
+        "nightly",
+        json!({"cluster": NAME, "schedule": "@daily", "place": place()}),
+    );
+    let run =
+        kvasir_operator::controller::run(bench.life(None).operator, None, std::future::pending());
+    tokio::pin!(run);
+    for hibernated in [false, true] {
+        bench.edit(|spec| spec["hibernated"] = json!(hibernated));
+        tokio::time::timeout(std::time::Duration::from_secs(3), &mut run).await.unwrap_err();
+        assert_eq!(
+            bench.object("cronjobs", "nightly-backup").unwrap()["spec"]["suspend"],
+            hibernated
+        );
+    }
 }

@@ -93,7 +93,7 @@ async fn a_plain_cluster_comes_to_require_certificates_and_back() {
 
 #[tokio::test]
 async fn an_authority_whose_secret_is_deleted_gives_way_to_a_new_one() {
-    let bench = Bench::formed(|spec| spec["tls"] = json!({})).await;
+    let bench = Bench::formed(|spec| spec["tls"] = json!({"caOverlapSeconds": 0})).await;
     let old = held(&bench, "demo-authority", "ca.crt");
     bench.delete("secrets", "demo-authority");
     let mut life = bench.life(None);
@@ -114,7 +114,7 @@ async fn an_authority_whose_secret_is_deleted_gives_way_to_a_new_one() {
 
 #[tokio::test]
 async fn a_silent_node_holds_a_new_authority_up_and_one_without_a_process_does_not() {
-    let bench = Bench::formed(|spec| spec["tls"] = json!({})).await;
+    let bench = Bench::formed(|spec| spec["tls"] = json!({"caOverlapSeconds": 0})).await;
     let mut life = bench.life(None);
     let pod = bench.object("pods", "demo-default-2").expect("it runs");
     let worker = pod["spec"]["nodeName"].as_str().expect("placed").to_owned();
@@ -216,7 +216,8 @@ async fn what_cert_manager_issues_is_handed_on_once_all_nodes_believe_it() {
     let authority = || Authority::create(&cluster, now, 3_650 * DAYS).expect("an authority");
     let (first, second) = (authority(), authority());
     let bench = Bench::new();
-    bench.create(|spec| spec["tls"] = json!({"issuerRef": {"name": "corp"}}));
+    bench
+        .create(|spec| spec["tls"] = json!({"issuerRef": {"name": "corp"}, "caOverlapSeconds": 0}));
     let mut life = bench.life(None);
     for _ in 0..10 {
         bench.pass(&mut life).await;
@@ -234,4 +235,63 @@ async fn what_cert_manager_issues_is_handed_on_once_all_nodes_believe_it() {
     assert_eq!(held(&bench, "demo-tls", "ca.crt"), second.pem().certificate);
     assert_eq!(held(&bench, "demo-tls", "tls.crt"), held(&bench, "demo-issued", "tls.crt"));
     nothing_went_wrong(&bench);
+}
+
+#[tokio::test]
+async fn deleting_the_secret_never_lowers_the_levels() {
+    for status_lost in [false, true] {
+        let bench = Bench::formed(|spec| spec["tls"] = json!({"clients": "Require"})).await;
+        let (before, published) =
+            (held(&bench, "demo-tls", "levels"), bench.object("configmaps", "demo-ca"));
+        bench.delete("secrets", "demo-tls");
+        if status_lost {
+            bench.change("kvclusters", NAME, |cluster| cluster["status"] = json!({}));
+        }
+        bench.pass(&mut bench.life(None)).await;
+        assert_eq!(held(&bench, "demo-tls", "levels"), before);
+        assert_eq!(bench.object("configmaps", "demo-ca"), published);
+    }
+}
+
+#[tokio::test]
+async fn a_new_ca_is_published_for_a_day_before_it_is_used() {
+    let bench = Bench::formed(|spec| spec["tls"] = json!({})).await;
+    let old = held(&bench, "demo-tls", "tls.crt");
+    bench.delete("secrets", "demo-authority");
+    bench.edit(|spec| spec["tls"]["clients"] = json!("Require"));
+    for (now, overlaps) in [
+        ("2026-01-01T01:00:00Z", true),
+        ("2026-01-02T00:59:00Z", true),
+        ("2026-01-02T01:01:00Z", false),
+    ] {
+        let mut life = bench.life(None);
+        life.operator.clock = Arc::new(move || now.parse().expect("a time"));
+        bench.rest(&mut life).await;
+        let published = bench.object("configmaps", "demo-ca").unwrap()["data"].to_string();
+        assert_eq!(published.matches("BEGIN").count(), 1 + usize::from(overlaps), "{now}");
+        assert_eq!(held(&bench, "demo-tls", "tls.crt") == old, overlaps, "{now}");
+        assert_eq!(told(&bench).2.contains("until 2026-01-02T01:00:00Z"), overlaps, "{now}");
+        assert_eq!(told(&bench).1, "Require", "the overlap does not delay a level");
+    }
+    nothing_went_wrong(&bench);
+}
+
+#[tokio::test]
+async fn the_ca_and_the_admin_token_last_as_long_as_the_volumes() {
+    let policy = |keep: &'static str| {
+        move |spec: &mut Value| {
+            (spec["tls"], spec["storage"]["retention"]["whenDeleted"]) = (json!({}), json!(keep));
+        }
+    };
+    let bench = Bench::formed(policy("Delete")).await;
+    let ca = held(&bench, "demo-tls", "ca.crt");
+    for (keep, left) in [("Retain", &["demo-admin", "demo-authority"][..]), ("Delete", &[])] {
+        bench.edit(policy(keep));
+        bench.rest(&mut bench.life(None)).await;
+        assert_eq!(held(&bench, "demo-tls", "ca.crt"), ca);
+        bench.delete("kvclusters", NAME);
+        bench.world.settle();
+        assert_eq!(bench.names("secrets"), left);
+        bench.create(policy(keep));
+    }
 }

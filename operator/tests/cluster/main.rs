@@ -10,6 +10,8 @@
 
 mod api;
 mod backups;
+mod blocked;
+mod buckets;
 mod certificates;
 mod gone;
 mod guards;
@@ -23,6 +25,7 @@ mod operator;
 mod racks;
 mod scenarios;
 mod stuck;
+mod users;
 mod world;
 
 /// The allocator that nodes run with: these tests make and drop millions of small values.

@@ -80,11 +80,12 @@ impl Exchange for Wire {
             let writes = head.method != Method::GET;
             let token = head.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
             let answered = self.process.send(writes, || {
-                if writes && !self.world.takes(token.unwrap_or_default()) {
+                let guarded = writes || self.world.nodes().hides_state(host);
+                if guarded && !self.world.takes(token.unwrap_or_default()) {
                     let problem = Problem::new(code::TOKEN_REFUSED, "not this node's token");
                     return Some((problem.status, json!(problem)));
                 }
-                if writes && tls.is_none() && self.world.nodes().is_certified(host) {
+                if token.is_some() && tls.is_none() && self.world.nodes().is_certified(host) {
                     self.world.api.state().violations.push("a token in the clear".to_owned());
                 }
                 let path = head.uri.path();
@@ -228,6 +229,13 @@ impl Bench {
     pub fn names(&self, plural: &str) -> Vec<String> {
         let all = self.world.api.state().store.list(by_plural(plural), NS);
         all.into_iter().map(|(key, _)| key.name).collect()
+    }
+
+    pub fn pod_uids(&self) -> Vec<Value> {
+        self.names("pods")
+            .iter()
+            .map(|pod| self.object("pods", pod).expect("listed")["metadata"]["uid"].clone())
+            .collect()
     }
 
     /// Status and reason of a condition.

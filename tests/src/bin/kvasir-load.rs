@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, Parser, Subcommand};
 use kvasir_tests::check::{Demand, Evidence, judge as judge_all};
 use kvasir_tests::load::run::Aim;
-use kvasir_tests::load::{Clock, HttpClient, Patient, PatientDial, Plan, Recorder};
+use kvasir_tests::load::{Clock, HttpClient, Patient, PatientDial, Plan, Recorder, RedisClient};
 use kvasir_tests::load::{drive_while, fill, settle_patiently};
 use kvasir_tests::process;
 use serde_json::{Value, json};
@@ -40,6 +40,12 @@ struct Arguments {
 enum Word {
     /// Writes every key once, then runs sessions until `judge` comes or the operations are used up
     Run(Run),
+    /// Sends one Redis command over TLS and prints the replies
+    Redis {
+        #[arg(long, env = "REDIS_URL")]
+        url: String,
+        command: Vec<String>,
+    },
     /// Prints how far the run is, as JSON
     Progress,
     /// Has the sessions ask again for what was refused, until its deadline, or no longer
@@ -58,8 +64,8 @@ enum Word {
 
 #[derive(Args)]
 struct Run {
-    /// Client ports, `host:port`
-    #[arg(long, required = true, value_delimiter = ',')]
+    /// Client ports, `host:port`. KVASIR_CA and KVASIR_TOKEN_FILE add TLS and a token
+    #[arg(long, env = "KVASIR_URL", required = true, value_delimiter = ',')]
     server: Vec<String>,
     /// Distinct keys, each written at least once
     #[arg(long, default_value_t = 10_000)]
@@ -135,6 +141,7 @@ fn main() -> ExitCode {
     let control = Control(control);
     match word {
         Word::Run(run) => process::run(load(run, control)),
+        Word::Redis { url, command } => process::run(redis(url, command)),
         Word::Progress => match fs::read_to_string(control.progress()) {
             Ok(text) => {
                 println!("{text}");
@@ -186,7 +193,11 @@ async fn load(run: Run, control: Control) -> ExitCode {
         padding: run.padding,
     };
     let aim = Aim {
-        servers: run.server,
+        servers: run
+            .server
+            .iter()
+            .map(|server| server.trim_start_matches("https://").to_owned())
+            .collect(),
         level: run.level,
         query: if run.strict { "timeout=3s&sloppy=false" } else { "timeout=3s" }.to_string(),
         think_ms: run.think_ms,
@@ -252,9 +263,30 @@ async fn sessions(plan: &Plan, aim: &Aim, to: &Recorder, control: &Rc<Control>, 
 /// What requests ask for as their deadline (`timeout=3s`).
 const DEADLINE_MS: u64 = 3_000;
 
+fn dial() -> Rc<PatientDial> {
+    Rc::new(PatientDial { ca: std::env::var_os("KVASIR_CA").map(PathBuf::from) })
+}
+
+async fn redis(url: String, command: Vec<String>) -> ExitCode {
+    let rest = url.strip_prefix("rediss://").expect("a URL with TLS");
+    let (login, server) = rest.rsplit_once('@').unwrap_or(("", rest));
+    let auth = login
+        .split_once(':')
+        .map(|(user, token)| ["AUTH", user, token].map(str::to_owned).to_vec());
+    let commands: Vec<Vec<_>> = auth
+        .into_iter()
+        .chain([command])
+        .map(|words| words.into_iter().map(Into::into).collect())
+        .collect();
+    let replies = RedisClient::new(dial(), Duration::from_secs(10)).ask(server, &commands).await;
+    println!("{replies:?}");
+    ExitCode::from(u8::from(replies.is_err()))
+}
+
 fn client(control: &Rc<Control>) -> Patient<HttpClient> {
-    let (by, control) =
-        (HttpClient::new(Rc::new(PatientDial), Duration::from_secs(5)), control.clone());
+    let token = std::env::var_os("KVASIR_TOKEN_FILE").map(PathBuf::from);
+    let by = HttpClient::new(dial(), Duration::from_secs(5)).with_token_file(token);
+    let control = control.clone();
     Patient { by, within_ms: DEADLINE_MS, is_told: Rc::new(move || control.repeat().exists()) }
 }
 

@@ -29,13 +29,29 @@ pub struct LoadPod<'a> {
 impl<'a> LoadPod<'a> {
     /// Starts load on `server` and waits until every key was written once and `run` has begun.
     pub fn start(scenario: &'a Scenario, server: &str, keys: u32, arguments: &[&str]) -> Self {
-        let name = "load".to_string();
+        scenario.apply_value(&Self::manifest(keys, &[&["--server", server], arguments].concat()));
+        Self::attach(scenario, "load")
+    }
+
+    /// The same with the address and the credentials of a connection Secret.
+    pub fn connect(scenario: &'a Scenario, secret: &str, keys: u32, arguments: &[&str]) -> Self {
+        let mut pod = Self::manifest(keys, arguments);
+        let container = &mut pod["spec"]["containers"][0];
+        container["envFrom"] = json!([{"secretRef": {"name": secret}}]);
+        let mount = json!({"name": "kvasir", "mountPath": "/etc/kvasir/connection"});
+        container["volumeMounts"] = json!([container["volumeMounts"][0], mount]);
+        pod["spec"]["volumes"] = json!([pod["spec"]["volumes"][0], {"name": "kvasir", "secret": {"secretName": secret}}]);
+        scenario.apply_value(&pod);
+        Self::attach(scenario, "load")
+    }
+
+    /// The pod `load`.
+    pub fn manifest(keys: u32, arguments: &[&str]) -> Value {
         let keys = keys.to_string();
-        let load = ["run", "--server", server, "--keys", &keys, "--think-ms", THINK_MS];
-        let words = [&load[..], arguments].concat();
-        scenario.apply_value(&json!({
+        let words = [&["run", "--keys", &keys, "--think-ms", THINK_MS], arguments].concat();
+        json!({
             "apiVersion": "v1", "kind": "Pod",
-            "metadata": {"name": name, "labels": {"app": "kvasir-load", "kvasir.dev/client": "true"}},
+            "metadata": {"name": "load", "labels": {"app": "kvasir-load", "kvasir.dev/client": "true"}},
             "spec": {
                 "restartPolicy": "Never", "automountServiceAccountToken": false, "enableServiceLinks": false,
                 "terminationGracePeriodSeconds": 0,
@@ -53,8 +69,12 @@ impl<'a> LoadPod<'a> {
                 }],
                 "volumes": [{"name": "control", "emptyDir": {"medium": "Memory"}}],
             },
-        }));
-        let pod = Self { scenario, name };
+        })
+    }
+
+    /// Waits until the load in this pod has written every key once.
+    pub fn attach(scenario: &'a Scenario, name: &str) -> Self {
+        let pod = Self { scenario, name: name.to_owned() };
         pod.scenario.until_ready(&pod.name, Duration::from_secs(90));
         until("every key is written once", Duration::from_secs(240), || {
             let progress = pod.progress()?;

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use hyper::header::HeaderValue;
 use hyper::{Method, Request};
 use hyper_util::rt::TokioIo;
 use kvasir_cli::client::Exchange;
-use kvasir_client::{Broken, Connections};
+use kvasir_client::{Broken, Connections, Tls, Wire};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -48,15 +49,21 @@ impl Dial for TcpDial {
 }
 
 /// Real sockets of a client that tries to connect until its time is over, since nothing was sent before that.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct PatientDial;
+#[derive(Clone, Debug, Default)]
+pub struct PatientDial {
+    /// Use TLS with the CAs in this file, which is reread for every connection.
+    pub ca: Option<PathBuf>,
+}
 
 impl Dial for PatientDial {
     fn dial<'a>(&'a self, address: &'a str) -> Local<'a, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
+            let ca = self.ca.as_ref().map(std::fs::read).transpose()?;
+            let wire =
+                Wire(ca.map(|ca| Tls::new(&ca, None)).transpose().map_err(io::Error::other)?);
             loop {
-                if let Ok(stream) = TcpDial.dial(address).await {
-                    return Ok(stream);
+                if let Ok(stream) = kvasir_client::Dial::dial(&wire, address).await {
+                    return Ok(Box::new(stream) as Box<dyn Stream>);
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
@@ -105,6 +112,7 @@ impl Ask {
 pub struct HttpClient {
     dial: Rc<dyn Dial>,
     timeout: Duration,
+    token_file: Option<PathBuf>,
     servers: RefCell<BTreeMap<String, Rc<Connections<Dialed>>>>,
 }
 
@@ -126,7 +134,13 @@ impl kvasir_client::Dial for Dialed {
 impl HttpClient {
     /// A client that waits at most `timeout` for each answer.
     pub fn new(dial: Rc<dyn Dial>, timeout: Duration) -> Self {
-        Self { dial, timeout, servers: RefCell::default() }
+        Self { dial, timeout, token_file: None, servers: RefCell::default() }
+    }
+
+    /// The same with a bearer token, which is reread for every request.
+    #[must_use]
+    pub fn with_token_file(self, token_file: Option<PathBuf>) -> Self {
+        Self { token_file, ..self }
     }
 
     /// Connections to a server for a client of another kind.
@@ -138,7 +152,13 @@ impl HttpClient {
     ///
     /// # Errors
     /// [`Broken`], which says whether anything was sent.
-    pub async fn ask(&self, server: &str, ask: Ask) -> Result<Answer, Broken> {
+    pub async fn ask(&self, server: &str, mut ask: Ask) -> Result<Answer, Broken> {
+        if let Some(file) = &self.token_file {
+            // The kubelet may remove the old directory while the link to it is being followed.
+            let token = std::fs::read_to_string(file).or_else(|_| std::fs::read_to_string(file));
+            let token = token.map_err(|error| Broken::NotSent(error.to_string()))?;
+            ask.headers.push(("authorization", format!("Bearer {token}")));
+        }
         let new = || Rc::new(Connections::new(Dialed(self.dial.clone()), server, usize::MAX));
         let connections =
             self.servers.borrow_mut().entry(server.to_string()).or_insert_with(new).clone();

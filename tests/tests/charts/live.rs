@@ -10,7 +10,8 @@ use tempfile::TempDir;
 use super::render::{call, kind, read, said};
 
 /// Group and version, plural, kind and whether it has a namespace: what the charts look up or make.
-const KINDS: [(&str, &str, &str, bool); 9] = [
+const KINDS: [(&str, &str, &str, bool); 10] = [
+    ("kvasir.dev/v1alpha1", "kvusers", "KVUser", true),
     ("kvasir.dev/v1alpha1", "kvclusters", "KVCluster", true),
     ("apiextensions.k8s.io/v1", "customresourcedefinitions", "CustomResourceDefinition", false),
     ("coordination.k8s.io/v1", "leases", "Lease", true),
@@ -162,7 +163,8 @@ fn an_upgrade_keeps_what_was_scaled_and_what_cannot_go_back() {
         kind(&objects, "KVCluster")[0]["spec"]["tls"].clone()
     };
     assert_eq!(tls(&[]), json!({"clients": "Require"}));
-    assert_eq!(tls(&["spec.tls.peers=Prefer"]), json!({"peers": "Prefer"}));
+    assert_eq!(tls(&["spec.tls.peers=Prefer"]), json!({"peers": "Prefer", "clients": "Require"}));
+    assert_eq!(tls(&["spec.tls.clients=Prefer"]), json!({"clients": "Prefer"}));
 }
 
 #[test]
@@ -177,11 +179,40 @@ fn a_definition_of_somebody_else_is_left_alone() {
         let count = |name: &str| kind(&objects, name).len();
         (count("CustomResourceDefinition"), count("Lease"), count("Deployment"))
     };
-    assert_eq!(count(&[]), (3, 1, 1));
+    assert_eq!(count(&[]), (5, 1, 1));
     let of = |release: &str| {
         [of_release(release, definition.clone()), of_release(release, lease.clone())]
     };
-    assert_eq!(count(&of("demo")), (3, 1, 1));
+    assert_eq!(count(&of("demo")), (5, 1, 1));
     assert_eq!(count(&of("first")), (0, 0, 1));
     assert_eq!(count(&[definition.clone(), lease.clone()]), (0, 0, 1), "made by kubectl");
+}
+
+#[test]
+#[ignore = "needs helm: tests/run slow"]
+fn an_upgrade_lowers_security_only_on_request() {
+    let first = [
+        "secure=true",
+        "spec.access.secretName=users",
+        "spec.networkPolicy.clients[0].ipBlock.cidr=10.0.0.0/8",
+        "app.grants[0].bucket=carts,app.grants[0].may={read}",
+        "app.token.revision=3,app.token.overlapSeconds=2592000",
+    ];
+    let installed = upgrade(&serve(&[]), "kvasir-cluster", &first);
+    let live: Vec<Value> =
+        installed.iter().map(|object| of_release("demo", object.clone())).collect();
+    let folder = serve(&live);
+    let with = |sets: &[&str]| upgrade(&folder, "kvasir-cluster", sets);
+    assert_eq!(with(&["keep=false"]), installed);
+    let revoked = with(&["app.token.overlapSeconds=0"]);
+    assert_eq!(
+        kind(&revoked, "KVUser")[0]["spec"]["token"],
+        json!({"revision": 3, "overlapSeconds": 0})
+    );
+    let without_user = with(&["secure=false"]);
+    assert_eq!(
+        (without_user.len(), &without_user[0]["spec"]["access"]),
+        (1, &json!({"secretName": "users"}))
+    );
+    assert_eq!(with(&["secure=false", "spec.unauthenticated=true"])[0]["spec"].get("access"), None);
 }

@@ -135,7 +135,7 @@ fn the_users(objects: &[Value]) {
     let reads = BTreeSet::from(["get", "list", "watch"].map(String::from));
     let changes = ["create", "delete", "deletecollection", "patch", "update"].map(String::from);
     let all: BTreeSet<String> = reads.iter().cloned().chain(changes).collect();
-    for what in ["kvclusters", "kvbackups", "kvbackupschedules"] {
+    for what in ["kvclusters", "kvbackups", "kvbackupschedules", "kvusers", "kvbuckets"] {
         assert_eq!(may("view", what), reads, "{what}");
         assert_eq!((may("edit", what), may("admin", what)), (all.clone(), all.clone()), "{what}");
     }
@@ -272,4 +272,27 @@ fn the_alerts() {
 fn promtool(words: &[&str], file: &Path) {
     let output = call("promtool", &[words, &[file.to_str().expect("UTF-8")]].concat());
     assert!(output.status.success(), "{}", said(&output));
+}
+
+#[test]
+#[ignore = "needs helm: tests/run slow"]
+fn one_value_locks_the_cluster_and_the_notes_warn_without_it() {
+    let objects = render("kvasir-cluster", &["secure=true"]);
+    let spec = &kind(&objects, "KVCluster")[0]["spec"];
+    assert!(spec["access"].is_object() && spec["tls"]["clients"] == "Require", "{spec}");
+    assert_eq!(spec["clientService"]["redis"], true);
+    assert_eq!(kind(&objects, "KVUser")[0]["spec"]["secretName"], "demo-app");
+    let objects = render("kvasir-cluster", &["secure=true", "spec.clientService.redis=false"]);
+    assert_eq!(kind(&objects, "KVCluster")[0]["spec"]["clientService"]["redis"], false);
+    refused("kvasir-cluster", "secure=true,spec.tls.secretName=own", "levels");
+    refused("kvasir-cluster", "secure=true,spec.unauthenticated=true", "contradicts");
+    for (set, warns) in
+        [("keep=false", true), ("secure=true", false), ("spec.access.secretName=s", false)]
+    {
+        let notes = said(&call(
+            "helm",
+            &["install", "demo", "kvasir-cluster", "--dry-run=client", "--set", set],
+        ));
+        assert!(notes.contains("NOTES:") && notes.contains("is OPEN") == warns, "{notes}");
+    }
 }

@@ -10,9 +10,9 @@ use super::{charts, text};
 const FILLED: &[&str] = &["clusterName", "image", "storage"];
 
 /// The definition's schema of `spec`.
-fn spec() -> Value {
+fn spec_of(plural: &str) -> Value {
     let crd: Value =
-        serde_yaml::from_str(&text(&charts().join("../crds/kvclusters.kvasir.dev.yaml")))
+        serde_yaml::from_str(&text(&charts().join(format!("../crds/{plural}.kvasir.dev.yaml"))))
             .expect("YAML");
     crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"].clone()
 }
@@ -46,13 +46,14 @@ fn strict(schema: &Value) -> Value {
 }
 
 fn values_schema() -> Value {
-    let mut spec = strict(&spec());
+    let mut spec = strict(&spec_of("kvclusters"));
     if let Some(required) = spec["required"].as_array_mut() {
         required.retain(|field| !FILLED.contains(&field.as_str().unwrap_or_default()));
     }
     if let Some(storage) = spec["properties"]["storage"].as_object_mut() {
         storage.remove("required");
     }
+    let user = &strict(&spec_of("kvusers"))["properties"];
     let texts = json!({"type": "object", "additionalProperties": {"type": "string"}});
     json!({
         "$schema": "http://json-schema.org/draft-07/schema#",
@@ -66,6 +67,12 @@ fn values_schema() -> Value {
             "labels": texts,
             "annotations": texts,
             "keep": {"type": "boolean"},
+            "secure": {"type": ["boolean", "null"]},
+            "app": {
+                "type": "object",
+                "additionalProperties": false,
+                "properties": {"grants": user["grants"], "token": user["token"]}
+            },
             "spec": spec,
             "prometheusRule": {
                 "type": "object",
@@ -114,17 +121,24 @@ fn the_operator_chart_carries_the_definitions_and_both_have_one_version() {
 }
 
 #[test]
-fn the_least_example_is_what_the_definition_requires() {
+fn the_least_example_is_locked_and_otherwise_what_the_definition_requires() {
     let example: Value =
         serde_yaml::from_str(&text(&charts().join("kvasir-cluster/examples/minimal.yaml")))
             .expect("YAML");
     let given = example["spec"].as_object().expect("a spec");
-    let spec = spec();
+    let spec = spec_of("kvclusters");
     let required: Vec<&str> =
         spec["required"].as_array().expect("a list").iter().filter_map(Value::as_str).collect();
     let mut names: Vec<&str> = given.keys().map(String::as_str).collect();
     names.sort_unstable();
-    let mut wanted = required.clone();
+    let mut wanted = [&required[..], &["access", "tls"]].concat();
     wanted.sort_unstable();
     assert_eq!(names, wanted);
+}
+
+#[test]
+fn the_manual_shows_the_application_example() {
+    let example = text(&charts().join("kvasir-cluster/examples/application.yaml"));
+    let (_comment, manifest) = example.split_once('\n').expect("several lines");
+    assert!(text(&charts().join("../docs/operate/connect.md")).contains(manifest));
 }

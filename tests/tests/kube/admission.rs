@@ -1,7 +1,7 @@
 //! What the API server refuses by itself: specs that cannot work and changes that cannot be made, each with a
 //! message that says what to do. The generated definition is judged by a real API server; no operator runs.
 
-use kvasir_tests::kube::{Kvc, Scenario, kubectl, top, until};
+use kvasir_tests::kube::{Kvc, Scenario, command, kubectl, top, until};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -80,6 +80,24 @@ fn bad_changes_are_refused(kvc: &Kvc<'_>) {
     }
 }
 
+fn access_is_removed_only_on_request(kvc: &Kvc<'_>) {
+    kvc.change(&json!({"access": {}}));
+    let said = kvc.patch(&json!({"access": null}));
+    assert!(!said.ok && said.err.contains("unauthenticated: true"), "{said:?}");
+    kvc.change(&json!({"access": null, "unauthenticated": true}));
+}
+
+fn helm_waits_for_a_cluster_without_an_operator(scenario: &Scenario) {
+    let chart = top().join("charts/kvasir-cluster");
+    let chart = chart.to_str().expect("a path in UTF-8");
+    let said = command(
+        "helm",
+        &["install", "alone", chart, "-n", &scenario.namespace, "--wait", "--timeout=4s"],
+        "",
+    );
+    assert!(!said.ok && said.err.contains("not ready"), "{said:?}");
+}
+
 #[test]
 #[ignore = "needs a Kubernetes: tests/run kube"]
 fn bad_resources_are_refused_with_a_word_of_advice() {
@@ -99,6 +117,8 @@ fn bad_resources_are_refused_with_a_word_of_advice() {
     bad_specs_are_refused(&scenario);
     let kvc = Kvc::apply(&scenario, &Kvc::manifest("good"));
     bad_changes_are_refused(&kvc);
+    access_is_removed_only_on_request(&kvc);
+    helm_waits_for_a_cluster_without_an_operator(&scenario);
     kvc.change(&json!({"storage": {"size": "2Gi"}}));
     // Racks come and go, and levels have names.
     kvc.change(&json!({"topology": {"racks": [{"name": "r1"}, {"name": "r2"}]}}));

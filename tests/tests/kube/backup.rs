@@ -334,6 +334,13 @@ fn a_lost_cluster_comes_back_larger_with_every_key() {
 
     let mut items = around_the_cluster(&guide);
     let manifest = guide.get_mut("KVCluster").expect("a new cluster");
+    assert!(manifest["spec"]["access"].is_object() && manifest["spec"]["nodes"] == 3, "{manifest}");
+    // The clients of this test have no credentials.
+    let users = "users: {anonymous: {grants: [{bucket: '*', may: [read, write]}]}}";
+    items.push(json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "users"}, "stringData": {"access.yaml": users}}));
+    (manifest["spec"]["access"], manifest["spec"]["tls"]) =
+        (json!({"secretName": "users"}), json!({}));
+    manifest["spec"]["nodes"] = json!(5);
     // Five nodes on three small workers.
     manifest["spec"]["topology"] = json!({"allowMultipleNodesPerWorker": true});
     manifest["spec"]["resources"] = Kvc::manifest("again")["spec"]["resources"].clone();

@@ -42,8 +42,8 @@ fn certificates_come_and_change_and_go_while_clients_are_served() {
     let step = |what: &str| println!("{:>4}s  {what}", begun.elapsed().as_secs());
     let scenario = Scenario::new("kvasir-encryption");
     install_operator(&scenario, &[]);
-    // The load shows no token: it does what everybody may.
-    let users = "users: {anonymous: {grants: [{bucket: '*', may: [read, write]}]}}";
+    // The load shows no token: it does what everybody may. The operator needs one.
+    let users = "users: {anonymous: {cluster: none, grants: [{bucket: '*', may: [read, write]}]}}";
     let users = format!("--from-literal=access.yaml={users}");
     scenario.kubectl(&["create", "secret", "generic", "demo-users", &users]);
     let mut manifest = Kvc::manifest("demo");
@@ -56,7 +56,7 @@ fn certificates_come_and_change_and_go_while_clients_are_served() {
     step("a plain cluster serves");
     redis_answers(&scenario);
 
-    kvc.change(&json!({"tls": {}}));
+    kvc.change(&json!({"tls": {"caOverlapSeconds": 5}}));
     until_levels(&kvc, "Require");
     kvc.wait_ready(WELL);
     step("its nodes require certificates");
@@ -89,6 +89,8 @@ fn certificates_come_and_change_and_go_while_clients_are_served() {
     until_levels(&kvc, "Off");
     load.goes_on(300);
     assert_eq!(kvc.identities(), before, "no node restarts on the way back");
+    let said = scenario.exec(&pod, &["kvasir", "bucket", "set", "plain", "--ttl", "1h"]);
+    assert!(said.ok, "the pod's defaults also work without TLS: {said:?}");
     step("all connections are plain");
     load.judge();
     scenario.remove();

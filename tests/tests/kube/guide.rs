@@ -75,23 +75,27 @@ fn every_line_of_the_guide_does_what_it_says() {
                 until("other nodes must prove who they are", WELL, || all_prove(&kvc));
             }
             if title == "Restart" {
-                until("every node is another pod", WELL, || {
-                    let now = kvc.identities();
-                    let all = now.iter().all(|(name, uid)| before[name] != *uid);
-                    if all { Ok(()) } else { Err(format!("{before:?} {now:?}")) }
-                });
+                let now = kvc.identities();
+                assert!(
+                    now.iter().all(|(name, uid)| before[name] != *uid),
+                    "the wait ended early: {before:?} {now:?}"
+                );
             }
             if !lines.contains("helm uninstall") {
                 well(&kvc);
             }
         }
         if title == "Install" {
-            let service = format!("demo.{}.svc.cluster.local:8098", scenario.namespace);
-            load = Some(LoadPod::start(&scenario, &service, 2_000, &["--strict"]));
+            load = Some(LoadPod::connect(&scenario, "demo-app", 2_000, &["--strict"]));
         }
         titles.push(title);
     }
     assert!(titles.len() > 9 && titles.contains(&"Hibernate"), "{titles:?}");
+    let status = &kvc.object()["status"];
+    assert!(
+        status["access"]["mode"] == "Locked" && status["tls"]["clients"] == "Require",
+        "{status}"
+    );
     scenario.kubectl(&["delete", "kvc", "demo", "--timeout=120s"]);
     shell.run("helm uninstall kvasir-operator --wait --timeout 120s");
     scenario.remove();

@@ -135,7 +135,10 @@ fn what_stands_in_the_way_is_named_and_what_helps_helps() {
         ]}],
         "volumes": [{"name": "scratch", "emptyDir": {"sizeLimit": "1024Mi"}}],
     }});
+    scenario.kubectl(&["create", "quota", "cpu", "--hard=limits.cpu=4"]);
     let kvc = Kvc::apply(&scenario, &manifest);
+    until_told(&kvc, "Progressing", "must specify limits.cpu");
+    scenario.kubectl(&["delete", "quota", "cpu"]);
     kvc.wait_ready(WELL);
     a_restart_is_no_outage(&kvc);
     a_field_that_does_not_exist_holds_nothing_up(&kvc);

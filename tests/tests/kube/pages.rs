@@ -61,9 +61,12 @@ pub fn definition_is_gone() {
         "there are KVClusters, so the definition cannot be removed: {}. try: tests/kube/down, then tests/run kube",
         said.out
     );
-    let names =
-        ["kvclusters", "kvbackups", "kvbackupschedules"].map(|name| format!("{name}.kvasir.dev"));
-    let [clusters, backups, schedules] = names.each_ref().map(String::as_str);
-    let flags = ["--ignore-not-found", "--timeout=60s"];
-    kubectl(&[&["delete", "crd", clusters, backups, schedules], &flags[..]].concat());
+    let crds = top().join("crds");
+    kubectl(&[
+        "delete",
+        "-f",
+        crds.to_str().expect("a path in UTF-8"),
+        "--ignore-not-found",
+        "--timeout=60s",
+    ]);
 }

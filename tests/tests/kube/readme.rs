@@ -49,6 +49,14 @@ fn the_lines_of_the_readme_make_a_cluster_that_answers() {
     let row: Vec<&str> = row.split_whitespace().collect();
     assert_eq!(row.get(..4), Some(&["demo", "3", "3", "True"][..]), "{installed}");
     assert!(shell.run(&blocks[2]).out.ends_with("milk"), "what was put is read");
+    shell.run(
+        "helm upgrade demo charts/kvasir-cluster --set spec.repair.intervalSeconds=7200 --wait",
+    );
+    assert!(shell.run("kubectl get kvc").out.contains("Locked"), "one --set does not unlock it");
+    shell.run("kubectl kvasir where demo default cart");
+    let guide =
+        std::fs::read_to_string(top().join("docs/operate/kubernetes.md")).expect("it is there");
+    shell.run(crate::pages::blocks(&guide)[0]);
     shell.run("helm uninstall demo --wait --timeout 120s");
     shell.run("helm uninstall kvasir-operator --wait --timeout 120s");
     scenario.remove();

@@ -305,18 +305,25 @@ const CLI: &[Row] = &[
 const OPERATOR: &[Row] = &[
     ("crd", &[]),
     ("certificates", &["crd"]),
-    ("snapshot", &["certificates", "crd"]),
-    ("render", &["certificates", "crd", "snapshot"]),
-    ("plan", &["certificates", "crd", "snapshot", "render"]),
+    ("access", &["certificates", "crd"]),
+    ("snapshot", &["access", "certificates", "crd"]),
+    ("render", &["access", "certificates", "crd", "snapshot"]),
+    ("plan", &["access", "certificates", "crd", "snapshot", "render"]),
     ("node_admin", &[]),
-    ("observe", &["certificates", "crd", "snapshot", "render", "node_admin"]),
-    ("apply", &["certificates", "crd", "snapshot", "render", "plan", "node_admin", "observe"]),
+    ("observe", &["access", "certificates", "crd", "snapshot", "render", "node_admin"]),
+    (
+        "apply",
+        &["access", "certificates", "crd", "snapshot", "render", "plan", "node_admin", "observe"],
+    ),
     ("events", &["crd"]),
     ("metrics", &[]),
     ("lease", &[]),
     ("server", &["metrics"]),
     ("reconcile", &["crd", "snapshot", "plan", "observe", "apply", "events", "metrics"]),
-    ("controller", &["crd", "snapshot", "render", "apply", "metrics", "reconcile"]),
+    (
+        "controller",
+        &["crd", "snapshot", "render", "plan", "observe", "apply", "metrics", "reconcile"],
+    ),
     (
         "main",
         &[
@@ -356,7 +363,7 @@ const CRATES: &[(&str, &str, &[Row], &[&str])] = &[
         "operator/src/",
         "kvasir_operator",
         OPERATOR,
-        &["kvasir_certificates", "kvasir_client", "kvasir_core"],
+        &["kvasir_certificates", "kvasir_client", "kvasir_config", "kvasir_core"],
     ),
 ];
 

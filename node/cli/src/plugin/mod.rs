@@ -179,12 +179,18 @@ fn nobody_runs(kubectl: &Kubectl, name: &str) -> Failure {
 }
 
 fn restart(kubectl: &Kubectl, name: &str) -> Result<ExitCode, Failure> {
-    kubectl.cluster(name)?;
-    let selector = kubectl::selector(name);
-    kubectl.answer(&["rollout", "restart", "statefulset", "--selector", &selector])?;
+    // The API server defaults the field, so it is absent only with a CRD before 0.7.
+    let next = if let Some(revision) = kubectl.cluster(name)?["spec"]["restartRevision"].as_i64() {
+        let patch = serde_json::json!({"spec": {"restartRevision": revision + 1}}).to_string();
+        kubectl.answer(&["patch", "kvc", name, "--type=merge", "--patch", &patch])?;
+        format!("to wait: kubectl wait kvc/{name} --for=condition=Ready --timeout=30m")
+    } else {
+        let selector = kubectl::selector(name);
+        kubectl.answer(&["rollout", "restart", "statefulset", "--selector", &selector])?;
+        format!("to watch: kubectl get pods -l {selector} -w")
+    };
     say(&format!(
-        "the nodes of {name} will restart one at a time while the ring is healthy\nto watch: \
-         kubectl get pods -l {selector} -w"
+        "the nodes of {name} will restart one at a time while the ring is healthy\n{next}"
     ))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -128,6 +128,16 @@ fn what_is_asked_of_a_cluster_reaches_kubectl() {
     assert_eq!(absent.asked().len(), 1, "nothing is changed");
 }
 
+#[test]
+fn a_restart_changes_the_spec_so_that_ready_can_be_awaited() {
+    let fake = Fake::new(&[("kvclusters.kvasir.dev", json!({"spec": {"restartRevision": 4}}))]);
+    fake.run(&["restart", "demo"]).unwrap();
+    assert_eq!(
+        fake.asked()[1..],
+        [r#"patch kvc demo --type=merge --patch {"spec":{"restartRevision":5}}"#]
+    );
+}
+
 fn unpacked(path: &Path) -> Vec<(String, String)> {
     let mut archive =
         tar::Archive::new(flate2::read::GzDecoder::new(fs::File::open(path).unwrap()));

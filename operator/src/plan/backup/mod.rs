@@ -3,7 +3,6 @@
 //! The work is done by `kvasir backup` in Jobs, which Kubernetes starts and tries again. The operator makes the Jobs and
 //! says what became of them. Nothing is in memory: a Job is known by its name, and what it reported stands in the status.
 
-mod conditions;
 mod cron;
 pub mod once;
 pub mod schedule;

@@ -4,8 +4,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
 
-use super::conditions::{Verdict, conditions};
 use crate::crd::{KVBackup, KVBackupStatus, KVCluster, RunPhase, condition};
+use crate::plan::conditions::{Verdict, conditions};
 use crate::render::jobs;
 use crate::snapshot::{JobSeen, JobState};
 
@@ -17,7 +17,9 @@ pub struct Seen {
     pub cluster: Option<KVCluster>,
     pub job: Option<JobSeen>,
     /// A Job that backs the same cluster up now. Two at once would go on with the same unfinished backup.
-    pub other: Option<String>,
+    pub other: Option<JobSeen>,
+    /// Why the API server did not take the Job last time.
+    pub refused: Option<String>,
 }
 
 /// The status as it should stand, and the Job that is to be made.
@@ -38,13 +40,13 @@ pub fn plan(seen: &Seen) -> (KVBackupStatus, Option<Value>) {
         (None, None) => (waits(format!("there is no KVCluster {name} in this namespace")), None),
         (None, Some(cluster)) => match (unavailable(cluster), &seen.other) {
             (Some(why), _) => (waits(format!("cluster {name} is not available yet: {why}")), None),
-            (None, Some(other)) => (
-                waits(format!("waiting for Job {other}, which is backing up the same cluster")),
-                None,
-            ),
+            (None, Some(other)) => (waits(behind(other)), None),
             (None, None) => {
                 let phase = RunPhase::Running;
-                let status = KVBackupStatus { phase, ..waits("creating the Job".to_owned()) };
+                let status = match &seen.refused {
+                    Some(why) => waits(format!("{why}; check spec.jobs of the KVCluster")),
+                    None => KVBackupStatus { phase, ..waits("creating the Job".to_owned()) },
+                };
                 (status, Some(jobs::backup(cluster, &seen.backup)))
             }
         },
@@ -52,8 +54,27 @@ pub fn plan(seen: &Seen) -> (KVBackupStatus, Option<Value>) {
     (told(seen, status), job)
 }
 
+/// The Job to delete, so that the next pass creates it from the cluster's corrected spec.
+pub fn superseded(seen: &Seen) -> Option<&JobSeen> {
+    let wanted = jobs::backup(seen.cluster.as_ref()?, &seen.backup);
+    let job =
+        seen.job.as_ref().filter(|job| seen.backup.metadata.uid.as_ref() == Some(&job.controller));
+    job.filter(|job| jobs::is_superseded(job, &wanted))
+}
+
+fn behind(other: &JobSeen) -> String {
+    let waiting = format!("waiting for Job {}, which is backing up the same cluster", other.name);
+    match other.is_stuck() {
+        true => format!(
+            "{waiting} but cannot start: {}; fix that, or delete its KVBackup or KVBackupSchedule",
+            other.trouble
+        ),
+        false => waiting,
+    }
+}
+
 /// Why the data of the cluster cannot be read.
-fn unavailable(cluster: &KVCluster) -> Option<String> {
+pub(in crate::plan) fn unavailable(cluster: &KVCluster) -> Option<String> {
     if cluster.awaits_restore() {
         return Some("its restore has not finished".to_owned());
     }

@@ -4,11 +4,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
-use super::conditions::{Verdict, conditions};
 use super::cron;
 use crate::crd::{
     BackupFailure, BackupMade, KVBackupSchedule, KVBackupScheduleStatus, KVCluster, condition,
 };
+use crate::plan::conditions::{Verdict, conditions};
 use crate::render::{compare, jobs};
 use crate::snapshot::{JobSeen, JobState};
 
@@ -42,9 +42,29 @@ pub fn plan(seen: &Seen) -> (KVBackupScheduleStatus, Option<Value>) {
     let before = seen.schedule.status.as_ref().map_or(&[][..], |status| &status.conditions);
     let generation = seen.schedule.metadata.generation;
     let overdue = overdue(seen, &status);
-    status.conditions = conditions([valid, overdue], before, generation, seen.now);
+    status.conditions = conditions([valid, overdue, degraded(seen)], before, generation, seen.now);
     status.observed_generation = generation;
     (status, changed)
+}
+
+/// A stuck Job from before the spec was corrected. The CronJob starts no other until it is deleted.
+pub fn superseded(seen: &Seen) -> Option<&JobSeen> {
+    let cron = seen
+        .cron
+        .as_ref()
+        .filter(|live| compare::controller(live) == seen.schedule.metadata.uid.as_deref())?;
+    let mut own = seen.jobs.iter().filter(|job| cron["metadata"]["uid"] == job.controller);
+    own.find(|job| jobs::is_superseded(job, &cron["spec"]["jobTemplate"]))
+}
+
+fn degraded(seen: &Seen) -> Verdict {
+    match seen.jobs.iter().find(|job| job.is_stuck()) {
+        Some(job) => Verdict::new(condition::DEGRADED, "True", "JobStuck").saying(&format!(
+            "Job {} cannot start: {}; it is deleted when the schedule or the cluster's spec.jobs is corrected",
+            job.name, job.trouble
+        )),
+        None => Verdict::new(condition::DEGRADED, "False", "AsExpected").saying("no problems detected"),
+    }
 }
 
 fn valid(seen: &Seen, taken: bool) -> Verdict {
@@ -132,6 +152,9 @@ fn overdue(seen: &Seen, status: &KVBackupScheduleStatus) -> Verdict {
     }
     if let Some(failure) = status.last_failure.as_ref().filter(|failure| failure.time.0 >= since) {
         what = format!("{what}; Job {} failed: {}", failure.job, failure.message);
+    }
+    if let Some(job) = seen.jobs.iter().find(|job| job.is_stuck()) {
+        what = format!("{what}; Job {} cannot start: {}", job.name, job.trouble);
     }
     say("True", "Overdue", &what)
 }

@@ -158,3 +158,30 @@ fn pods_of_jobs_are_clients_and_no_nodes() {
     assert_eq!(pod["securityContext"]["runAsNonRoot"], true);
     assert_eq!(container(&job)["securityContext"]["readOnlyRootFilesystem"], true);
 }
+
+#[test]
+fn jobs_inherit_the_placement_of_the_nodes_unless_it_is_overridden() {
+    let nodes = json!({
+        "metadata": {"annotations": {"team": "shop"}, "labels": {"role": "node"}},
+        "spec": {"tolerations": [{"key": "db"}], "nodeSelector": {"disk": "ssd"}, "containers": [{"name": "sidecar"}]},
+    });
+    let jobs = json!({"resources": {"limits": {"cpu": "1"}}, "podTemplate": {"spec": {"nodeSelector": {"pool": "batch"}}}});
+    let cluster = cluster(json!({"podTemplate": nodes, "jobs": jobs}));
+    for job in [backup(&cluster, &asked(s3())), restore(&cluster, &read(json!({"place": s3()})))] {
+        let pod = &job["spec"]["template"];
+        assert_eq!(pod["metadata"]["annotations"], nodes["metadata"]["annotations"]);
+        assert_eq!(pod["spec"]["tolerations"], nodes["spec"]["tolerations"]);
+        assert_eq!(pod["spec"]["nodeSelector"], json!({"pool": "batch"}));
+        assert_eq!(container(&job)["resources"]["limits"], json!({"cpu": "1", "memory": "512Mi"}));
+        assert!(
+            pod["metadata"]["labels"]["role"].is_null() && pod["spec"]["containers"][1].is_null()
+        );
+    }
+    assert_eq!(crate::render::check::check(&cluster.spec), []);
+    let typo = self::cluster(json!({"jobs": {"podTemplate": {"spec": {"nodeSelektor": {}}}}}));
+    assert!(
+        crate::render::check::check(&typo.spec)[0]
+            .to_string()
+            .starts_with("spec.jobs.podTemplate.spec.nodeSelektor")
+    );
+}

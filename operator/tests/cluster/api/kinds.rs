@@ -44,6 +44,8 @@ pub const KINDS: &[Kind] = &[
     kind("events.k8s.io", "v1", "events", "Event", false),
     kind("cert-manager.io", "v1", "certificates", "Certificate", true),
     kind("kvasir.dev", "v1alpha1", "kvclusters", "KVCluster", true),
+    kind("kvasir.dev", "v1alpha1", "kvusers", "KVUser", true),
+    kind("kvasir.dev", "v1alpha1", "kvbuckets", "KVBucket", true),
     kind("kvasir.dev", "v1alpha1", "kvbackups", "KVBackup", true),
     kind("kvasir.dev", "v1alpha1", "kvbackupschedules", "KVBackupSchedule", true),
     Kind { namespaced: false, ..kind("", "v1", "nodes", "Node", true) },

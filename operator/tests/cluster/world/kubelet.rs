@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::certified::{self, Certified};
 use super::jobs::is_of_job;
 use super::nodes::{Nodes, Started};
-use super::{Holds, home, set_status, terminating, text};
+use super::{Holds, home, secret_text, set_status, terminating, text};
 use crate::api::kinds::by_plural;
 use crate::api::store::{Key, Store, finalizers};
 
@@ -131,7 +131,22 @@ fn run(store: &mut Store, nodes: &mut Nodes, holds: &Holds, key: &Key, pod: &Val
     let certified = secret.and_then(|name| {
         Certified::read(store, &crate::api::key("secrets", &key.namespace, name), known)
     });
-    if secret.is_some() && certified.is_none() {
+    let volume_of_users = pod["spec"]["volumes"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .find(|it| it["name"] == "kvasir-access");
+    let users = volume_of_users.and_then(|volume| {
+        let secret = crate::api::key("secrets", &key.namespace, text(volume, "/secret/secretName"));
+        secret_text(store.get(&secret)?, "access.yaml")
+    });
+    let unmounted =
+        (secret.is_some() && certified.is_none()) || (volume_of_users.is_some() && users.is_none());
+    // A running pod keeps the files of a deleted Secret.
+    if unmounted && nodes.runs(uid) {
+        return;
+    }
+    if unmounted {
         let health = Health { started: false, ready: false, waiting: Some("ContainerCreating") };
         return set_status(store, key, status(pod, "Pending", &health));
     }
@@ -139,6 +154,9 @@ fn run(store: &mut Store, nodes: &mut Nodes, holds: &Holds, key: &Key, pod: &Val
     nodes.start(Started::of(pod, volume));
     if starts || !holds.blind.contains(&key.name) {
         nodes.read_certificates(uid, certified);
+        if let Some(users) = users {
+            nodes.load_access(uid, users);
+        }
     }
     let ready = !holds.unready.contains(&key.name) && nodes.is_member(uid);
     let health = Health { started: true, ready, waiting: None };

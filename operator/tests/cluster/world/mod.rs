@@ -193,6 +193,13 @@ pub fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
     object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
+/// The text under a key of a Secret.
+pub fn secret_text(secret: &Value, key: &str) -> Option<String> {
+    let bytes: k8s_openapi::ByteString =
+        serde_json::from_value(secret["data"][key].clone()).ok()?;
+    String::from_utf8(bytes.0).ok()
+}
+
 /// Is it being deleted?
 pub fn terminating(object: &Value) -> bool {
     object.pointer("/metadata/deletionTimestamp").is_some()

@@ -5,6 +5,8 @@
 //! are won or lost at once by counting who runs, gossip tells everyone in one turn, and a node did what
 //! a move asks of it by the next.
 
+mod clients;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use kvasir_core::admin_api::problem::code;
@@ -52,6 +54,8 @@ pub struct Started {
     pub image: String,
     /// The certificates that it mounts.
     pub certified: Option<Certified>,
+    /// The access file that it has loaded.
+    pub access: Option<String>,
 }
 
 impl Started {
@@ -79,6 +83,7 @@ impl Started {
             },
             image: text(pod, "/spec/containers/0/image").to_owned(),
             certified: None,
+            access: None,
         }
     }
 }
@@ -280,6 +285,9 @@ impl Nodes {
             ("DELETE", path) if path.starts_with("/v1/operations/") => {
                 self.cancel(&node, &path["/v1/operations/".len()..])
             }
+            (_, path) if path.starts_with("/v1/buckets/") => {
+                self.bucket(&node, &path["/v1/buckets/".len()..], body)
+            }
             _ => refused(&Problem::new(code::UNKNOWN_ROUTE, path)),
         })
     }
@@ -320,7 +328,11 @@ impl Nodes {
         let plain = |other: &&Started| other.certified.as_ref().is_none_or(Certified::is_off);
         let plain = self.running.values().filter(|other| other.uid != node.uid).filter(plain);
         let tls = node.certified.as_ref().map(|certified| certified.status(plain.count()));
-        json!(kvasir_core::admin_api::Status { tls, ..answering.status() })
+        json!(kvasir_core::admin_api::Status {
+            tls,
+            access: Some(node.access_status()),
+            ..answering.status()
+        })
     }
 
     /// The last round that the document asked this node for, done unless rounds stand.

@@ -3,6 +3,8 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
 
+use crate::crd::condition;
+
 /// A condition without its times.
 pub struct Verdict {
     kind: &'static str,
@@ -19,6 +21,27 @@ impl Verdict {
     pub fn saying(self, message: &str) -> Self {
         Self { message: message.chars().take(1_024).collect(), ..self }
     }
+}
+
+/// Why a resource is not ready: a reason, and a message with the remedy.
+pub type NotReady = (&'static str, String);
+
+/// The condition `Ready`.
+pub fn ready(outcome: &Result<String, NotReady>) -> Verdict {
+    match outcome {
+        Ok(message) => Verdict::new(condition::READY, "True", "Applied").saying(message),
+        Err((reason, message)) => Verdict::new(condition::READY, "False", reason).saying(message),
+    }
+}
+
+/// The cluster that a resource names does not exist.
+pub fn cluster_missing(name: &str) -> NotReady {
+    (
+        "ClusterMissing",
+        format!(
+            "there is no KVCluster {name} in this namespace: create it, or move this resource to its namespace"
+        ),
+    )
 }
 
 /// The conditions; one that has not changed keeps the time at which it last did.

@@ -1,0 +1,67 @@
+//! Reads the sources of a cluster's access file, and the Secrets of a user.
+
+use k8s_openapi::api::core::v1::Secret;
+use kube::api::{Api, ListParams};
+use kube::{Client, ResourceExt};
+
+use super::{answered, secrets};
+use crate::access::{self, AccessSeen, Generated, SecretData};
+use crate::certificates::{Held, texts};
+use crate::crd::{KVBucket, KVCluster, KVUser};
+use crate::render::{self, names};
+
+/// None without `spec.access`.
+pub async fn seen(client: &Client, cluster: &KVCluster) -> Result<Option<AccessSeen>, kube::Error> {
+    let Some(spec) = &cluster.spec.access else { return Ok(None) };
+    // Before its sources: a write is conditional on this version, so it cannot undo a newer revocation.
+    let generated = generated(client, cluster).await?;
+    let written = match spec.secret_name.as_str() {
+        "" => Ok(Default::default()),
+        name => match secrets::get(client, cluster, name).await? {
+            None => Err("it does not exist".to_owned()),
+            Some(secret) => access::read_file(&secret),
+        },
+    };
+    let api: Api<KVUser> =
+        Api::namespaced(client.clone(), &cluster.namespace().unwrap_or_default());
+    let applies = |user: &KVUser| {
+        user.spec.cluster == names::cluster(cluster) && user.metadata.deletion_timestamp.is_none()
+    };
+    let users = match answered(api.list(&ListParams::default())).await {
+        Ok(list) => Ok(list.into_iter().filter(applies).collect()),
+        // CRDs and Roles that are managed separately may predate KVUser.
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(Vec::new()),
+        Err(kube::Error::Api(status)) if status.code == 403 => Err(status.message),
+        Err(error) => return Err(error),
+    };
+    Ok(Some(AccessSeen { written, users, generated }))
+}
+
+/// The access file that the nodes mount.
+pub async fn generated(
+    client: &Client,
+    cluster: &KVCluster,
+) -> Result<Held<Generated>, kube::Error> {
+    secrets::of_cluster(client, cluster, names::access(cluster), Generated::read).await
+}
+
+/// A user's token Secret and connection Secret.
+pub async fn of_user(client: &Client, user: &KVUser) -> Result<[Held<SecretData>; 2], kube::Error> {
+    let data = |secret: &Secret| {
+        Some(
+            texts(secret)
+                .into_iter()
+                .map(|(key, text)| (key.to_owned(), text.to_owned()))
+                .collect(),
+        )
+    };
+    let read =
+        |name| secrets::held(client, user, name, |live| render::user::taken(user, live), data);
+    Ok([read(names::user_tokens(user)).await?, read(names::connection(user)).await?])
+}
+
+/// The KVBuckets in a namespace.
+pub async fn buckets(client: &Client, namespace: &str) -> Result<Vec<KVBucket>, kube::Error> {
+    let api: Api<KVBucket> = Api::namespaced(client.clone(), namespace);
+    Ok(answered(api.list(&ListParams::default())).await?.items)
+}
