@@ -5,6 +5,8 @@
 
 mod live;
 mod metrics;
+#[cfg(target_os = "linux")]
+mod release;
 mod render;
 mod schema;
 

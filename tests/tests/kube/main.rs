@@ -3,6 +3,7 @@
 mod admission;
 mod backup;
 mod changes;
+mod connect;
 mod datacenters;
 mod encryption;
 mod gone;
@@ -16,4 +17,5 @@ mod pages;
 mod racks;
 mod readme;
 mod scripts;
+mod upgrade;
 mod usage;

@@ -18,8 +18,10 @@ const UNSAFE: &[(&str, &str)] = &[(
     "the ioctl that cuts the power of a file system has no safe wrapper",
 )];
 /// Commands that run ignored tests but are not in `.ci/run`, each with its reason.
-const OUTSIDE_CI: &[(&str, &str)] =
-    &[("tests/run upgrade", "it builds an old commit, which a shallow clone lacks")];
+const OUTSIDE_CI: &[(&str, &str)] = &[
+    ("tests/run upgrade", "it builds an old commit, which a shallow clone lacks"),
+    ("tests/run kube upgrade", "it builds the same commit"),
+];
 /// Words that stand for work left undone. Split so that this file does not name itself.
 const UNDONE: &[&str] = &[
     concat!("TO", "DO"),

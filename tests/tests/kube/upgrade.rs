@@ -1,0 +1,62 @@
+//! Operator, charts and nodes of 0.6 are upgraded to the checkout under load. `tests/run kube upgrade` builds them.
+
+use std::time::Duration;
+
+use kvasir_tests::kube::{Kvc, LoadPod, Scenario, until};
+
+use crate::pages::{Shell, definition_is_gone};
+
+const WELL: Duration = Duration::from_secs(280);
+
+/// A locked cluster as 0.6 had it, and a hand-made Secret for the load.
+const INSTALL: &str = r#"
+hash=$(kvasir token new load --out token)
+kubectl create secret generic users \
+  --from-literal=access.yaml="users: {load: {tokens: [$hash], grants: [{bucket: check, may: [read, write]}]}}"
+helm install kvasir-operator "$KVASIR_KUBE_OLD/charts/kvasir-operator" --set image.tag=old --wait
+helm install demo "$KVASIR_KUBE_OLD/charts/kvasir-cluster" \
+  --set spec.image=localhost/kvasir:old,spec.storage.size=1Gi,spec.access.secretName=users,spec.tls.clients=Require
+kubectl wait kvc/demo --for=condition=Ready --timeout=4m
+kubectl get configmap demo-ca -o jsonpath='{.data.ca\.crt}' > ca.crt
+kubectl create secret generic load --from-file=ca.crt --from-literal=token="$(cat token)" \
+  --from-literal=KVASIR_URL=https://demo:8098 --from-literal=KVASIR_CA=/etc/kvasir/connection/ca.crt \
+  --from-literal=KVASIR_TOKEN_FILE=/etc/kvasir/connection/token
+"#;
+
+#[test]
+#[ignore = "needs a Kubernetes and the git history: tests/run kube upgrade"]
+fn a_locked_cluster_of_the_previous_version_is_upgraded_without_loss() {
+    let scenario = Scenario::new("kvasir-upgrade");
+    definition_is_gone();
+    let shell = Shell::new(&scenario);
+    shell.run(INSTALL);
+    let kvc = Kvc { scenario: &scenario, name: "demo".to_owned() };
+    assert_eq!(kvc.object()["status"]["version"], "0.6.0");
+    let load = LoadPod::connect(&scenario, "load", 2_000, &["--strict"]);
+
+    let before = kvc.identities();
+    shell.run("helm upgrade kvasir-operator charts/kvasir-operator --set image.tag=dev --wait");
+    until("the new operator has taken over", WELL, || {
+        let status = kvc.object()["status"].clone();
+        if status["access"]["mode"] == "Locked" { Ok(()) } else { Err(status.to_string()) }
+    });
+    kvc.stays(&before, Duration::from_secs(15));
+
+    // An old node must also start from the new operator's template.
+    scenario.kubectl(&["delete", "pod", "demo-default-1"]);
+    scenario.until_ready("demo-default-1", WELL);
+    kvc.wait_ready(WELL);
+
+    // Without the earlier values: the access file must stay all the same.
+    shell.run("helm upgrade demo charts/kvasir-cluster --set secure=true --wait --timeout=270s");
+    shell.run("kubectl wait kvc/demo kvu/demo-app --for=condition=Ready --timeout=4m");
+    assert_eq!(kvc.object()["status"]["version"], env!("CARGO_PKG_VERSION"));
+    load.goes_on(300);
+    load.judge();
+
+    shell.run("helm uninstall demo --wait --timeout 120s");
+    shell.run("kubectl wait pod -l kvasir.dev/cluster=demo --for=delete --timeout=2m");
+    scenario.kubectl(&["get", "secret", "demo-authority", "demo-admin"]);
+    shell.run("helm uninstall kvasir-operator --wait --timeout 120s");
+    scenario.remove();
+}
