@@ -279,14 +279,14 @@ fn a_lost_volume_is_replaced(kvc: &Kvc<'_>, load: &LoadPod<'_>) {
 }
 
 /// What is left in the namespace once the release and the cluster are gone.
-fn only_the_volumes_are_left(scenario: &Scenario) {
+fn only_retained_objects_are_left(scenario: &Scenario) {
     let kinds = "statefulset,deployment,service,configmap,secret,poddisruptionbudget,networkpolicy,\
                  role,rolebinding,serviceaccount,lease";
     let ours = |o: &Value| {
         let name = o["metadata"]["name"].as_str().unwrap_or_default();
         !matches!(name, "kube-root-ca.crt" | "default")
     };
-    until("nothing but the volumes is left", Duration::from_secs(120), || {
+    until("only the volumes and their admin token are left", Duration::from_secs(120), || {
         let said = scenario.kubectl(&["get", kinds, "-o", "json"]).json();
         let left: Vec<String> = said["items"]
             .as_array()
@@ -296,7 +296,11 @@ fn only_the_volumes_are_left(scenario: &Scenario) {
             .map(|o| format!("{} {}", o["kind"], o["metadata"]["name"]))
             .collect();
         let pods = scenario.list("pod", "kvasir.dev/cluster").len();
-        if left.is_empty() && pods == 0 { Ok(()) } else { Err(format!("{left:?}, {pods} pods")) }
+        if left == [r#""Secret" "demo-admin""#] && pods == 0 {
+            Ok(())
+        } else {
+            Err(format!("{left:?}, {pods} pods"))
+        }
     });
     assert_eq!(scenario.list("pvc", "").len(), 3, "the volumes stay");
 }
@@ -347,7 +351,7 @@ fn ten_thousand_keys_survive_everything_that_may_happen_to_a_cluster() {
 
     scenario.kubectl(&["delete", "kvc", "demo", "--timeout=120s"]);
     uninstall_operator(&scenario);
-    only_the_volumes_are_left(&scenario);
+    only_retained_objects_are_left(&scenario);
     step("uninstalled");
     install_operator(&scenario, &[]);
     let mut manifest = Kvc::manifest("demo");
