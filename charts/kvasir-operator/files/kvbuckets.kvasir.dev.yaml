@@ -63,7 +63,7 @@ spec:
                 pattern: ^[a-z]([-a-z0-9]*[a-z0-9])?$
                 type: string
               durability:
-                description: When a write is synced to disk.
+                description: "When a write is synced to disk. Defaults to `group`: before it is acknowledged."
                 enum:
                 - memory
                 - periodic
@@ -71,7 +71,9 @@ spec:
                 - each
                 type: string
               mode:
-                description: How concurrent writes are resolved.
+                description: |-
+                  How concurrent writes are resolved. Fixed once the bucket is declared. A new bucket defaults to `siblings`, a Redis
+                  database to `redis`.
                 enum:
                 - siblings
                 - lastWriteWins
@@ -183,7 +185,7 @@ spec:
                 description: The settings in effect, as a node last reported them.
                 properties:
                   durability:
-                    description: When a write is synced to disk.
+                    description: "When a write is synced to disk. Defaults to `group`: before it is acknowledged."
                     enum:
                     - memory
                     - periodic
@@ -191,7 +193,9 @@ spec:
                     - each
                     type: string
                   mode:
-                    description: How concurrent writes are resolved.
+                    description: |-
+                      How concurrent writes are resolved. Fixed once the bucket is declared. A new bucket defaults to `siblings`, a Redis
+                      database to `redis`.
                     enum:
                     - siblings
                     - lastWriteWins

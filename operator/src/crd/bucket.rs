@@ -85,20 +85,17 @@ pub struct BucketSettings {
     /// Whether fallback nodes count towards a quorum. Defaults to the cluster's setting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sloppy_quorum: Option<bool>,
-    /// When a write is synced to disk. Defaults to `group`: before it is acknowledged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub durability: Option<BucketDurability>,
     /// TTL of values that are written without one. If unset, they do not expire.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 3_162_240_000_i64))]
     pub ttl_seconds: Option<i64>,
-    /// How concurrent writes are resolved. Fixed once the bucket is declared. A new bucket defaults to `siblings`, a Redis
-    /// database to `redis`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<BucketMode>,
 }
 
-/// When a write is synced to disk.
+/// When a write is synced to disk. Defaults to `group`: before it is acknowledged.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub enum BucketDurability {
@@ -112,7 +109,8 @@ pub enum BucketDurability {
     Each,
 }
 
-/// How concurrent writes are resolved.
+/// How concurrent writes are resolved. Fixed once the bucket is declared. A new bucket defaults to `siblings`, a Redis
+/// database to `redis`.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub enum BucketMode {
