@@ -17,8 +17,8 @@ use crate::crd::KVUser;
 
 /// Key of the access file, in the hand-written Secret and in the generated one.
 pub const FILE: &str = "access.yaml";
-/// Key of the generated Secret: the users that come from KVUsers, one per line.
-const MANAGED: &str = "managed-users";
+/// Key of the generated Secret: its [`Index`].
+const INDEX: &str = "index.json";
 /// Key of a user's token Secret.
 const TOKENS: &str = "tokens.json";
 
@@ -40,9 +40,34 @@ pub struct AccessSeen {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Generated {
     pub file: AccessFile,
-    /// The users that come from KVUsers. The others are the last valid hand-written file.
-    pub managed: BTreeSet<String>,
+    pub index: Index,
     text: String,
+}
+
+/// A summary of the generated file, so that the pass of one user need not parse the entries of all.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Index {
+    /// What a node reports once it has loaded the file.
+    pub fingerprint: String,
+    /// The fingerprint of each KVUser's entry; none for a hand-written user.
+    pub users: BTreeMap<String, Option<String>>,
+}
+
+impl Index {
+    /// None if the Secret was damaged.
+    pub fn read(secret: &Secret) -> Option<Self> {
+        serde_json::from_str(texts(secret).get(INDEX)?).ok()
+    }
+
+    /// Whether a user comes from a KVUser. The others are the last valid hand-written file.
+    pub fn is_managed(&self, name: &str) -> bool {
+        self.users.get(name).is_some_and(Option::is_some)
+    }
+}
+
+/// Tells one entry from another.
+pub fn fingerprint(entry: &UserEntry) -> String {
+    AccessStatus::fingerprint(&json!(entry).to_string())
 }
 
 /// Reads and checks the access file in a Secret.
@@ -71,39 +96,37 @@ pub fn entry(user: &KVUser, hashes: &[String]) -> Result<UserEntry, String> {
     let entry = json!({"tokens": hashes, "grants": user.spec.grants});
     let entry: UserEntry = serde_json::from_value(entry).map_err(|error| error.to_string())?;
     let alone = AccessFile { users: [(user.name_any(), entry.clone())].into() };
-    Generated::new(alone, BTreeSet::new()).map(|_| entry)
+    Generated::new(alone, &BTreeSet::new()).map(|_| entry)
 }
 
 impl Generated {
-    /// Renders the file.
+    /// Renders the file, of whose users those in `managed` come from KVUsers.
     ///
     /// # Errors
     /// Why a node would reject it.
-    pub fn new(file: AccessFile, managed: BTreeSet<String>) -> Result<Self, String> {
+    pub fn new(file: AccessFile, managed: &BTreeSet<String>) -> Result<Self, String> {
         let text = serde_yaml::to_string(&file).map_err(|error| error.to_string())?;
         let parsed = AccessFile::parse(&text)?;
         if parsed != file {
             return Err("a name cannot be represented in YAML".to_owned());
         }
         parsed.rules()?;
-        Ok(Self { file, managed, text })
+        let users = file.users.iter().map(|(name, entry)| {
+            (name.clone(), managed.contains(name).then(|| fingerprint(entry)))
+        });
+        let index = Index { fingerprint: AccessStatus::fingerprint(&text), users: users.collect() };
+        Ok(Self { file, index, text })
     }
 
     /// None if the Secret was damaged.
     pub fn read(secret: &Secret) -> Option<Self> {
-        let texts = texts(secret);
-        let managed = texts.get(MANAGED)?.lines().map(str::to_owned).collect();
-        Some(Self { file: read_file(secret).ok()?, managed, text: (*texts.get(FILE)?).to_owned() })
+        let text = (*texts(secret).get(FILE)?).to_owned();
+        Some(Self { file: read_file(secret).ok()?, index: Index::read(secret)?, text })
     }
 
     pub fn data(&self) -> SecretData {
-        let managed = self.managed.iter().map(|name| format!("{name}\n")).collect();
-        [(FILE.to_owned(), self.text.clone()), (MANAGED.to_owned(), managed)].into()
-    }
-
-    /// What a node reports once it has loaded this file.
-    pub fn fingerprint(&self) -> String {
-        AccessStatus::fingerprint(&self.text)
+        [(FILE.to_owned(), self.text.clone()), (INDEX.to_owned(), json!(self.index).to_string())]
+            .into()
     }
 
     /// The permissions of clients without credentials.

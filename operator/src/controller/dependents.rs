@@ -112,7 +112,7 @@ pub async fn buckets(
     .await;
 }
 
-/// Reconciles a resource also when its cluster changes.
+/// Reconciles a resource also when its cluster's spec changes. The status changes too often to wake hundreds of users.
 fn follow_cluster<K>(
     controller: Controller<K>,
     client: &Client,
@@ -124,7 +124,14 @@ where
 {
     let store = controller.store();
     let clusters: Api<PartialObjectMeta<KVCluster>> = api(client, namespace);
+    let generations = Mutex::new(HashMap::new());
     controller.watches(clusters, watcher::Config::default(), move |cluster| {
+        let now = (cluster.uid(), cluster.metadata.generation);
+        let before =
+            generations.lock().ok().and_then(|mut all| all.insert(key(&cluster), now.clone()));
+        if before == Some(now) {
+            return Vec::new();
+        }
         let refers = |it: &Arc<K>| {
             it.namespace() == cluster.namespace() && cluster_of(it) == cluster.name_any()
         };

@@ -5,7 +5,7 @@ use kube::api::{Api, ListParams};
 use kube::{Client, ResourceExt};
 
 use super::{answered, secrets};
-use crate::access::{self, AccessSeen, Generated, SecretData};
+use crate::access::{self, AccessSeen, Generated, Index, SecretData, Tokens};
 use crate::certificates::{Held, texts};
 use crate::crd::{KVBucket, KVCluster, KVUser};
 use crate::render::{self, names};
@@ -14,7 +14,8 @@ use crate::render::{self, names};
 pub async fn seen(client: &Client, cluster: &KVCluster) -> Result<Option<AccessSeen>, kube::Error> {
     let Some(spec) = &cluster.spec.access else { return Ok(None) };
     // Before its sources: a write is conditional on this version, so it cannot undo a newer revocation.
-    let generated = generated(client, cluster).await?;
+    let generated =
+        secrets::of_cluster(client, cluster, names::access(cluster), Generated::read).await?;
     let written = match spec.secret_name.as_str() {
         "" => Ok(Default::default()),
         name => match secrets::get(client, cluster, name).await? {
@@ -37,12 +38,9 @@ pub async fn seen(client: &Client, cluster: &KVCluster) -> Result<Option<AccessS
     Ok(Some(AccessSeen { written, users, generated }))
 }
 
-/// The access file that the nodes mount.
-pub async fn generated(
-    client: &Client,
-    cluster: &KVCluster,
-) -> Result<Held<Generated>, kube::Error> {
-    secrets::of_cluster(client, cluster, names::access(cluster), Generated::read).await
+/// The index of the access file that the nodes mount.
+pub async fn index(client: &Client, cluster: &KVCluster) -> Result<Option<Index>, kube::Error> {
+    Ok(secrets::get(client, cluster, &names::access(cluster)).await?.as_ref().and_then(Index::read))
 }
 
 /// A user's token Secret and connection Secret.
@@ -60,8 +58,16 @@ pub async fn of_user(client: &Client, user: &KVUser) -> Result<[Held<SecretData>
     Ok([read(names::user_tokens(user)).await?, read(names::connection(user)).await?])
 }
 
-/// The KVBuckets in a namespace.
-pub async fn buckets(client: &Client, namespace: &str) -> Result<Vec<KVBucket>, kube::Error> {
+/// The KVBuckets beside a user whose connection Secret is about to be created; otherwise none.
+pub async fn buckets(
+    client: &Client,
+    namespace: &str,
+    [tokens, connection]: &[Held<SecretData>; 2],
+) -> Result<Vec<KVBucket>, kube::Error> {
+    let current = tokens.content.as_ref().and_then(Tokens::read).and_then(|tokens| tokens.current);
+    if current.is_none() || connection.content.is_some() {
+        return Ok(Vec::new());
+    }
     let api: Api<KVBucket> = Api::namespaced(client.clone(), namespace);
     Ok(answered(api.list(&ListParams::default())).await?.items)
 }

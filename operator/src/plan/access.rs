@@ -20,7 +20,7 @@ fn wanted(seen: &AccessSeen) -> Option<Result<Generated, String>> {
     let previous = |managed: bool| {
         let present = present?;
         let mut users = present.file.users.clone();
-        users.retain(|name, _| present.managed.contains(name) == managed);
+        users.retain(|name, _| present.index.is_managed(name) == managed);
         Some(users)
     };
     let entry = |user: &KVUser| {
@@ -38,7 +38,7 @@ fn wanted(seen: &AccessSeen) -> Option<Result<Generated, String>> {
     managed.retain(|name, _| !users.contains_key(name));
     let names = managed.keys().cloned().collect();
     users.extend(managed);
-    Some(Generated::new(AccessFile { users }, names))
+    Some(Generated::new(AccessFile { users }, &names))
 }
 
 /// Writes the file if it is out of date.
@@ -64,8 +64,11 @@ pub fn refusal(seen: &Snapshot) -> Option<Refusal> {
     if access.generated.taken {
         return Some(Refusal::NameTaken(format!("Secret {}", access.generated.name)));
     }
-    let has_managed =
-        access.generated.content.as_ref().is_some_and(|file| !file.managed.is_empty());
+    let has_managed = access
+        .generated
+        .content
+        .as_ref()
+        .is_some_and(|file| file.index.users.values().any(Option::is_some));
     Some(Refusal::AccessInvalid(match (&access.written, &access.users) {
         (Err(why), _) => format!(
             "correct Secret {} of spec.access; until then its previous users keep their access and no rollout \
@@ -89,15 +92,15 @@ fn loaded_by(pod: &PodSeen) -> Option<&str> {
 /// Whether the kubelets are still delivering the file.
 pub fn is_spreading(seen: &Snapshot) -> bool {
     let Some(AccessSeen { generated, .. }) = &seen.access else { return false };
-    let current = generated.content.as_ref().map(Generated::fingerprint);
+    let current = generated.content.as_ref().map(|file| file.index.fingerprint.as_str());
     let mounting = seen.pods.values().filter(|pod| pod.access_secret == generated.name);
-    mounting.filter_map(loaded_by).any(|loaded| Some(loaded) != current.as_deref())
+    mounting.filter_map(loaded_by).any(|loaded| Some(loaded) != current)
 }
 
 /// The fingerprint of the file once every node that clients can reach has loaded it, or what that waits for. A node that
 /// is down blocks nothing: it reads the current file when it starts.
 fn loaded(seen: &Snapshot, file: Option<&Generated>) -> Result<String, String> {
-    let current = file.ok_or("a valid access file")?.fingerprint();
+    let current = file.ok_or("a valid access file")?.index.fingerprint.clone();
     let mut serving = seen
         .pods
         .values()

@@ -17,15 +17,15 @@ use serde_json::Value;
 
 use super::backup::once::unavailable;
 use super::conditions::{NotReady, cluster_missing, conditions, ready};
-use crate::access::{self, Generated, Replaced, SecretData, Tokens};
+use crate::access::{self, Index, Replaced, SecretData, Tokens};
 use crate::certificates::Held;
 use crate::crd::{KVBucket, KVCluster, KVUser, KVUserStatus};
 use crate::render;
 
 /// Most tokens that may be in their overlap when another rotation starts.
 const REPLACED_MAX: usize = 8;
-/// How soon a user that is not ready is looked at again.
-const BUSY: Duration = Duration::from_secs(5);
+/// How soon a user that is not ready is looked at again: at first, and after it has waited long.
+const BUSY: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(30));
 /// How soon any other is: Secrets are not watched.
 const AT_REST: Duration = Duration::from_secs(60);
 
@@ -35,12 +35,12 @@ pub struct Seen {
     pub user: KVUser,
     pub cluster: Option<KVCluster>,
     /// The access file that the cluster's nodes mount.
-    pub file: Option<Generated>,
+    pub file: Option<Index>,
     /// The cluster's CA certificates.
     pub ca: Option<String>,
     pub tokens: Held<SecretData>,
     pub connection: Held<SecretData>,
-    /// The KVBuckets of the namespace, while there is no connection Secret.
+    /// The KVBuckets of the namespace, if the connection Secret is about to be created.
     pub buckets: Vec<KVBucket>,
     /// The secret part of a new token, should one be needed.
     pub random: String,
@@ -79,9 +79,12 @@ pub fn plan(seen: &Seen) -> Plan {
     };
     let next_end =
         ends.iter().min().and_then(|end| Duration::try_from(end.duration_since(seen.now)).ok());
+    let unready = old.conditions.iter().find(|ready| ready.status != "True");
+    let waited =
+        unready.map(|it| seen.now.duration_since(it.last_transition_time.0).unsigned_abs());
     let requeue = match (&write, &outcome) {
         (Some(_), _) => Duration::from_millis(100),
-        (None, Err(_)) => BUSY,
+        (None, Err(_)) => (waited.unwrap_or_default() / 4).clamp(BUSY.0, BUSY.1),
         (None, Ok(_)) => next_end.unwrap_or(AT_REST).min(AT_REST),
     };
     let generation = seen.user.metadata.generation;
@@ -214,9 +217,9 @@ fn confirmed(seen: &Seen, cluster: &KVCluster, hashes: &[String]) -> Result<(), 
     let entry = access::entry(&seen.user, hashes).map_err(|why| ("Invalid", why))?;
     let state = cluster.status.as_ref().and_then(|status| status.access.as_ref());
     if let Some(file) = &seen.file
-        && let Some(there) = file.file.users.get(&name)
+        && let Some(there) = file.users.get(&name)
     {
-        if !file.managed.contains(&name) {
+        if there.is_none() {
             return Err((
                 "NameTaken",
                 format!(
@@ -230,8 +233,8 @@ fn confirmed(seen: &Seen, cluster: &KVCluster, hashes: &[String]) -> Result<(), 
                 && status.token_hashes == hashes
                 && status.conditions.iter().any(|ready| ready.status == "True")
         });
-        if *there == entry
-            && (was_ready || state.is_some_and(|state| state.loaded == file.fingerprint()))
+        if *there == Some(access::fingerprint(&entry))
+            && (was_ready || state.is_some_and(|state| state.loaded == file.fingerprint))
         {
             return Ok(());
         }

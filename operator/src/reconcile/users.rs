@@ -24,17 +24,14 @@ impl Operator {
         let client = &self.hands.client;
         let cluster = self.read::<KVCluster>(namespace, &user.spec.cluster).await?;
         let (file, ca) = match &cluster {
-            Some(cluster) => (
-                access::generated(client, cluster).await?.content,
-                secrets::ca(client, cluster).await?,
-            ),
+            Some(cluster) => {
+                (access::index(client, cluster).await?, secrets::ca(client, cluster).await?)
+            }
             None => (None, None),
         };
-        let [tokens, connection] = access::of_user(client, &user).await?;
-        let buckets = match connection.content {
-            None => access::buckets(client, namespace).await?,
-            Some(_) => Vec::new(),
-        };
+        let held = access::of_user(client, &user).await?;
+        let buckets = access::buckets(client, namespace, &held).await?;
+        let [tokens, connection] = held;
         let failed =
             |why| PassError::Write(ApplyError::Api { step: "create a token".to_owned(), why });
         let random = (self.hands.draw)().map_err(failed)?;

@@ -359,3 +359,18 @@ async fn an_application_starts_only_when_its_buckets_have_their_settings() {
     bench.converge(0).await;
     assert_eq!(bench.accepting(&bench.token("shop")), 3);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_change_of_the_clusters_status_wakes_no_user() {
+    let bench = Bench::with_both_sources().await;
+    let run =
+        kvasir_operator::controller::run(bench.later(0).operator, None, std::future::pending());
+    tokio::pin!(run);
+    let mut passes = Vec::new();
+    for round in 0..3 {
+        bench.change("kvclusters", NAME, |cluster| cluster["status"]["nodes"] = json!(round));
+        tokio::time::timeout(std::time::Duration::from_secs(3), &mut run).await.unwrap_err();
+        passes.push(bench.count("get", "kvusers"));
+    }
+    assert_eq!(passes, [passes[0]; 3]);
+}
