@@ -17,6 +17,9 @@ jobs:
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
+      - uses: azure/setup-helm@v4
+        with:
+          version: v4.3.1
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - name: Install redis-cli for the examples of the manual
         run: sudo apt-get update && sudo apt-get install -y redis-tools
@@ -32,9 +35,11 @@ jobs:
     timeout-minutes: 20
     permissions:
       contents: write
-      packages: write
     steps:
       - uses: actions/checkout@v4
+      - uses: azure/setup-helm@v4
+        with:
+          version: v4.3.1
       - uses: actions/download-artifact@v4
         with:
           path: builds
@@ -42,8 +47,8 @@ jobs:
         run: mkdir release && for build in builds/*; do cp "$build"/* release; done
       - name: Log in
         env:
-          USERNAME: ${{ vars.REGISTRY_USERNAME || github.actor }}
-          PASSWORD: ${{ secrets.REGISTRY_PASSWORD || github.token }}
+          USERNAME: ${{ vars.REGISTRY_USERNAME }}
+          PASSWORD: ${{ secrets.REGISTRY_PASSWORD }}
         # buildah and Helm both read Docker's credentials.
         run: docker login "${REGISTRY%%/*}" --username "$USERNAME" --password-stdin <<<"$PASSWORD"
       - run: .ci/release publish "$GITHUB_REF_NAME" "$REGISTRY" release
