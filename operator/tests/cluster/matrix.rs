@@ -168,7 +168,8 @@ async fn the_same_in_a_world_that_is_slow() {
 
 #[tokio::test]
 #[ignore = "long simulation: tests/run slow"]
-async fn a_cluster_deleted_at_any_write_of_its_creation_leaves_only_volumes_and_comes_back() {
+async fn a_cluster_deleted_at_any_write_of_its_creation_leaves_only_what_is_retained_and_comes_back()
+ {
     let whole = Bench::new();
     whole.create(|_| {});
     let mut life = whole.life(None).keeping();
@@ -179,7 +180,10 @@ async fn a_cluster_deleted_at_any_write_of_its_creation_leaves_only_volumes_and_
         assert_eq!(bench.rest(&mut doomed).await, Ended::Died);
         bench.delete("kvclusters", NAME);
         bench.rest(&mut bench.life(None)).await;
-        let left = bench.kinds();
+        let (mut left, secrets) = (bench.kinds(), bench.names("secrets"));
+        // The admin token is retained with the volumes.
+        assert!(secrets.iter().all(|name| name == "demo-admin"), "write {write}: {secrets:?}");
+        left.retain(|kind| *kind != "Secret");
         assert!(left.is_empty() || left == ["PersistentVolumeClaim"], "write {write}: {left:?}");
         bench.create(|_| {});
         bench.rest(&mut bench.life(None)).await;
