@@ -1,0 +1,238 @@
+//! Adds checkpoints to compiled scripts.
+//!
+//! Luau can be interrupted only at calls, returns and loops. But one operator takes milliseconds if it joins, compares
+//! or converts a huge string, and a script has room for thousands of them in a row. So every instruction whose cost
+//! depends on its operands gets a checkpoint before it: a long jump of distance zero, at which Luau interrupts.
+//!
+//! The input is always the output of Luau's compiler at optimisation level 0. Any other version of the format, and any
+//! instruction or constant that is not listed here, is refused, so an update of Luau that changes them fails the tests.
+//! The format is that of `Bytecode.h` and `lvmload.cpp` in Luau's sources.
+
+/// The versions of the bytecode and of its type information.
+const VERSIONS: [u8; 2] = [14, 3];
+/// The opcode `JUMPX`, and the whole instruction if its distance is zero.
+const CHECKPOINT: u32 = 67;
+
+/// Where an instruction keeps the distance of its jump.
+#[derive(Clone, Copy)]
+enum Jump {
+    None,
+    /// The top 8 bits, unsigned.
+    Skip,
+    /// The top 16 bits.
+    Short,
+    /// The top 24 bits.
+    Long,
+}
+
+/// Of an instruction: its length in words, its jump, and whether it needs a checkpoint.
+fn shape(instruction: u32) -> Option<(usize, Jump, bool)> {
+    Some(match instruction & 0xff {
+        // Loads, moves, upvalues, closures, calls, returns and logic.
+        0 | 2 | 4..=6 | 9..=11 | 19 | 21 | 22 | 45..=48 | 50 | 54 | 64 | 65 | 70 => {
+            (1, Jump::None, false)
+        }
+        // Globals, NAMECALL, NEWTABLE, SETLIST, LOADKX.
+        7 | 8 | 20 | 53 | 55 | 66 => (2, Jump::None, false),
+        // Table accesses, arithmetic, CONCAT, LENGTH, GETVARARGS.
+        13 | 14 | 17 | 18 | 33..=44 | 49 | 51 | 52 | 63 | 71 | 72 | 81 | 82 => {
+            (1, Jump::None, true)
+        }
+        // Table accesses by a constant name.
+        15 | 16 => (2, Jump::None, true),
+        // LOADB.
+        3 => (1, Jump::Skip, false),
+        // Plain jumps, tests of truth, and loops.
+        23..=26 | 57 | 59 | 61 | 76 => (1, Jump::Short, false),
+        // FORGLOOP and comparisons with a constant.
+        58 | 77..=80 => (2, Jump::Short, false),
+        // Comparisons.
+        27..=32 => (2, Jump::Short, true),
+        // FORNPREP, which converts strings to numbers.
+        56 => (1, Jump::Short, true),
+        CHECKPOINT => (1, Jump::Long, false),
+        _ => return None,
+    })
+}
+
+/// `bytecode` with checkpoints. `None` if it holds something unknown, or a jump that they make too long.
+pub(crate) fn insert(bytecode: &[u8]) -> Option<Vec<u8>> {
+    let mut input = Reader(bytecode);
+    if input.take(2)? != VERSIONS {
+        return None;
+    }
+    for _string in 0..input.count()? {
+        input.sized()?;
+    }
+    // No names of userdata types.
+    input.zero()?;
+    let functions = input.count()?;
+    let mut output = input.since(bytecode).to_vec();
+    for _ in 0..functions {
+        let function = function(Reader(input.sized()?))?;
+        write_count(&mut output, function.len());
+        output.extend(function);
+    }
+    output.extend(input.0);
+    Some(output)
+}
+
+fn function(mut input: Reader) -> Option<Vec<u8>> {
+    let start = input.0;
+    // Stack size, parameters, upvalues, whether it is variadic, flags; then types.
+    input.take(5)?;
+    input.sized()?;
+    let mut output = input.since(start).to_vec();
+    let code: Vec<u32> = (0..input.count()?).map(|_| input.word()).collect::<Option<_>>()?;
+
+    let start = input.0;
+    for _ in 0..input.count()? {
+        skip_constant(&mut input)?;
+    }
+    // The inner functions, the first line and the name.
+    for _ in 0..input.count()? + 2 {
+        input.count()?;
+    }
+    let unchanged = input.since(start);
+    let lines = read_lines(&mut input, code.len())?;
+    let rest = input.0;
+    // Neither names of locals nor feedback slots, which would refer to positions in the code.
+    input.zero()?;
+    input.zero()?;
+
+    let (code, lines) = rewrite(&code, &lines)?;
+    write_count(&mut output, code.len());
+    output.extend(code.iter().flat_map(|word| word.to_le_bytes()));
+    output.extend(unchanged);
+    write_lines(&mut output, &lines);
+    output.extend(rest);
+    Some(output)
+}
+
+fn skip_constant(input: &mut Reader) -> Option<()> {
+    match input.take(1)? {
+        // Nil, a boolean, a number.
+        [0] => {}
+        [1] => _ = input.take(1)?,
+        [2] => _ = input.take(8)?,
+        // A string, a closure.
+        [3 | 6] => _ = input.count()?,
+        // The keys of a table, without or with values.
+        [kind @ (5 | 8)] => {
+            for _ in 0..input.count()? {
+                input.count()?;
+                input.take(if *kind == 8 { 4 } else { 0 })?;
+            }
+        }
+        _ => return None,
+    }
+    Some(())
+}
+
+/// The code with its checkpoints, and the line of each word.
+fn rewrite(code: &[u32], lines: &[u32]) -> Option<(Vec<u32>, Vec<u32>)> {
+    let (mut new_code, mut new_lines, mut jumps) = (Vec::new(), Vec::new(), Vec::new());
+    // Where a jump to each instruction lands afterwards: on its checkpoint, if it has one.
+    let mut landing = vec![None; code.len()];
+    let mut at = 0;
+    while let Some(&instruction) = code.get(at) {
+        let (words, jump, costly) = shape(instruction)?;
+        landing[at] = Some(new_code.len());
+        if costly {
+            new_code.push(CHECKPOINT);
+        }
+        jumps.push((at, new_code.len(), jump));
+        new_code.extend(code.get(at..at + words)?);
+        new_lines.resize(new_code.len(), *lines.get(at)?);
+        at += words;
+    }
+    for (old, new, jump) in jumps {
+        let (shift, distance, reach) = match jump {
+            Jump::None => continue,
+            Jump::Skip => (24, (code[old] >> 24) as i32, 0..1 << 8),
+            Jump::Short => (16, code[old] as i32 >> 16, -(1 << 15)..1 << 15),
+            Jump::Long => (8, code[old] as i32 >> 8, -(1 << 23)..1 << 23),
+        };
+        let target = (*landing.get((old + 1).checked_add_signed(distance as isize)?)?)?;
+        let distance = target as i32 - (new as i32 + 1);
+        if !reach.contains(&distance) {
+            return None;
+        }
+        new_code[new] = code[old] & ((1 << shift) - 1) | (distance as u32) << shift;
+    }
+    Some((new_code, new_lines))
+}
+
+/// Lines are stored as an offset for each word and a base for each span of words, both as differences.
+fn read_lines(input: &mut Reader, words: usize) -> Option<Vec<u32>> {
+    let [1, span_bits] = *input.take(2)? else { return None };
+    let (mut base, mut offset) = (0u32, 0u8);
+    let mut lines = Vec::with_capacity(words);
+    for span in input.take(words)?.chunks(1usize.checked_shl(span_bits.into())?) {
+        base = base.wrapping_add(input.word()?);
+        for difference in span {
+            offset = offset.wrapping_add(*difference);
+            lines.push(base.wrapping_add(offset.into()));
+        }
+    }
+    Some(lines)
+}
+
+/// With spans of one word, so that every offset is zero.
+fn write_lines(output: &mut Vec<u8>, lines: &[u32]) {
+    output.extend([1, 0]);
+    output.resize(output.len() + lines.len(), 0);
+    let mut last = 0;
+    for &line in lines {
+        output.extend(line.wrapping_sub(last).to_le_bytes());
+        last = line;
+    }
+}
+
+fn write_count(output: &mut Vec<u8>, mut count: usize) {
+    while count >= 0x80 {
+        output.push(count as u8 | 0x80);
+        count >>= 7;
+    }
+    output.push(count as u8);
+}
+
+/// The bytes that are still to be read.
+struct Reader<'a>(&'a [u8]);
+
+impl<'a> Reader<'a> {
+    fn take(&mut self, bytes: usize) -> Option<&'a [u8]> {
+        self.0.split_off(..bytes)
+    }
+
+    fn zero(&mut self) -> Option<()> {
+        (self.take(1)? == [0]).then_some(())
+    }
+
+    fn word(&mut self) -> Option<u32> {
+        Some(u32::from_le_bytes(self.take(4)?.try_into().ok()?))
+    }
+
+    /// A number in groups of seven bits, the lowest first.
+    fn count(&mut self) -> Option<usize> {
+        let mut count = 0;
+        for shift in (0..32).step_by(7) {
+            let byte = self.take(1)?[0];
+            count |= usize::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Some(count);
+            }
+        }
+        None
+    }
+
+    fn sized(&mut self) -> Option<&'a [u8]> {
+        let bytes = self.count()?;
+        self.take(bytes)
+    }
+
+    /// What was read since `start` was left to read.
+    fn since(&self, start: &'a [u8]) -> &'a [u8] {
+        &start[..start.len() - self.0.len()]
+    }
+}

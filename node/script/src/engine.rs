@@ -1,0 +1,237 @@
+//! The Lua state of one thread, its compiled scripts, and one run from start to end.
+
+use std::cell::Cell;
+use std::collections::HashMap;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use mlua::chunk::ChunkMode;
+use mlua::{Function, Lua, LuaString, MultiValue, Table, Value, VmState};
+
+use crate::compile::compile;
+use crate::digest::sha1_hex;
+use crate::library;
+use crate::meter::{Aborted, MEMORY_BYTES, Meter};
+use crate::reply::{self, Reply};
+
+/// The most that the sources and the bytecode of the cached scripts may hold.
+const CACHE_BYTES: usize = 2 << 20;
+/// What a cached script is taken to hold besides.
+const CACHE_ENTRY_BYTES: usize = 1024;
+/// The garbage that may outlive a run. The next run may use as much more memory, by collecting it.
+const GARBAGE_BYTES: usize = 1 << 20;
+/// The steps of a command, besides its arguments and its reply.
+const COMMAND_STEPS: u64 = 40;
+
+/// Runs one command of a script.
+type Call<'a> = dyn FnMut(Vec<Bytes>) -> Result<Reply, String> + 'a;
+
+/// Runs scripts on one thread. It starts Lua when it is first used, and caches compiled scripts.
+#[derive(Default)]
+pub struct Engine {
+    /// Taken out while it is in use, so a run that panics leaves nothing behind.
+    machine: Cell<Option<Box<Machine>>>,
+}
+
+impl Engine {
+    /// Compiles `source` without running it.
+    ///
+    /// # Errors
+    ///
+    /// The Redis error line for source that does not compile or is too long.
+    pub fn check(&self, source: &[u8]) -> Result<(), String> {
+        let mut machine = self.take()?;
+        let checked = machine.script(source).map(drop);
+        self.put_back(machine);
+        checked
+    }
+
+    /// Runs `source` with `KEYS` and `ARGV`, and with `math.random` seeded by `seed`. A script that does not compile or
+    /// that fails gives a [`Reply::Error`].
+    ///
+    /// `call` runs one `redis.call` or `redis.pcall`; the former raises a [`Reply::Error`], the latter returns it. The
+    /// processor time of `call` counts as that of the script.
+    ///
+    /// # Errors
+    ///
+    /// The script exceeded a limit, or `call` returned an `Err`. No script can catch either.
+    pub fn run(
+        &self,
+        source: &[u8],
+        keys: &[Bytes],
+        args: &[Bytes],
+        seed: u64,
+        call: &mut dyn FnMut(Vec<Bytes>) -> Result<Reply, String>,
+    ) -> Result<Reply, Aborted> {
+        let mut machine = self.take().map_err(Aborted::Host)?;
+        let outcome = match machine.script(source) {
+            Ok(script) => machine.run((source, &script), keys, args, seed, call),
+            Err(line) => Ok(Reply::Error(line)),
+        };
+        // A state that ran out of memory may have been stopped anywhere, and is large.
+        if outcome != Err(Aborted::Memory) {
+            self.put_back(machine);
+        }
+        outcome
+    }
+
+    fn take(&self) -> Result<Box<Machine>, String> {
+        self.machine.take().map_or_else(|| Machine::new().map(Box::new).map_err(internal), Ok)
+    }
+
+    fn put_back(&self, mut machine: Box<Machine>) {
+        if machine.clean().is_ok() {
+            self.machine.set(Some(machine));
+        }
+    }
+}
+
+fn internal(error: mlua::Error) -> String {
+    format!("ERR the script engine failed: {}", reply::line(error.to_string().as_bytes()))
+}
+
+fn is_out_of_memory(error: &mlua::Error) -> bool {
+    match error {
+        mlua::Error::CallbackError { cause, .. } => is_out_of_memory(cause),
+        other => matches!(other, mlua::Error::MemoryError(_) | mlua::Error::StackError),
+    }
+}
+
+struct Machine {
+    lua: Lua,
+    meter: Rc<Meter>,
+    globals: Table,
+    runner: Function,
+    /// By source. A script has no state besides its locals, so all runs share one function.
+    scripts: HashMap<Box<[u8]>, Function>,
+    cached_bytes: usize,
+    /// The memory in use after the last full collection.
+    live_bytes: usize,
+}
+
+impl Machine {
+    fn new() -> mlua::Result<Self> {
+        let lua = Lua::new();
+        let meter = Rc::new(Meter::default());
+        let (globals, runner) = library::load(&lua, &meter)?;
+        let own = meter.clone();
+        lua.set_interrupt(move |_| own.charge(1).map(|()| VmState::Continue));
+        let live_bytes = lua.used_memory();
+        let scripts = HashMap::new();
+        Ok(Machine { lua, meter, globals, runner, scripts, cached_bytes: 0, live_bytes })
+    }
+
+    fn script(&mut self, source: &[u8]) -> Result<Function, String> {
+        if let Some(script) = self.scripts.get(source) {
+            return Ok(script.clone());
+        }
+        let bytecode = compile(source)?;
+        let chunk = self.lua.load(&bytecode).set_name("=user_script").set_mode(ChunkMode::Binary);
+        let script =
+            chunk.set_environment(self.globals.clone()).into_function().map_err(internal)?;
+        let bytes = source.len() + bytecode.len() + CACHE_ENTRY_BYTES;
+        // Applications use few scripts. Only generated ones fill the cache, and those do not return.
+        if self.cached_bytes + bytes > CACHE_BYTES {
+            self.scripts.clear();
+            self.cached_bytes = 0;
+        }
+        self.cached_bytes += bytes;
+        self.scripts.insert(source.into(), script.clone());
+        Ok(script)
+    }
+
+    fn run(
+        &self,
+        script: (&[u8], &Function),
+        keys: &[Bytes],
+        args: &[Bytes],
+        seed: u64,
+        call: &mut Call,
+    ) -> Result<Reply, Aborted> {
+        let result = self.prepare(keys, args).and_then(|()| self.execute(script, seed, call));
+        match (self.meter.finish(), result) {
+            (Some(aborted), _) => Err(aborted),
+            (None, Ok(reply)) => Ok(reply),
+            (None, Err(error)) if is_out_of_memory(&error) => Err(Aborted::Memory),
+            (None, Err(error)) => Err(Aborted::Host(internal(error))),
+        }
+    }
+
+    fn prepare(&self, keys: &[Bytes], args: &[Bytes]) -> mlua::Result<()> {
+        let list = |items: &[Bytes]| {
+            let table = self.lua.create_table_with_capacity(items.len(), 0)?;
+            items.iter().try_for_each(|item| table.raw_push(self.lua.create_string(item)?))?;
+            mlua::Result::Ok(Value::Table(table))
+        };
+        self.set_input(list(keys)?, list(args)?)?;
+        self.lua.set_memory_limit(self.lua.used_memory() + MEMORY_BYTES)?;
+        self.meter.start(keys.iter().chain(args).map(Bytes::len).sum());
+        Ok(())
+    }
+
+    fn set_input(&self, keys: Value, args: Value) -> mlua::Result<()> {
+        self.globals.set_readonly(false);
+        self.globals.raw_set("KEYS", keys)?;
+        self.globals.raw_set("ARGV", args)?;
+        self.globals.set_readonly(true);
+        Ok(())
+    }
+
+    fn execute(
+        &self,
+        (source, script): (&[u8], &Function),
+        seed: u64,
+        call: &mut Call,
+    ) -> mlua::Result<Reply> {
+        let meter = &*self.meter;
+        let (value, failed_line): (Value, Option<i64>) = self.lua.scope(|scope| {
+            let host = scope.create_function_mut(|lua, arguments: MultiValue| {
+                meter.charge(COMMAND_STEPS)?;
+                let reply = match reply::command(meter, arguments)? {
+                    Ok(command) => {
+                        call(command).map_err(|line| meter.abort(Aborted::Host(line)))?
+                    }
+                    Err(line) => Reply::Error(line.into()),
+                };
+                let failed = matches!(reply, Reply::Error(_));
+                Ok((reply::to_lua(lua, meter, reply)?, failed))
+            })?;
+            // Luau's generator takes 32 bits.
+            self.runner.call((script, host, (seed ^ seed >> 32) as i32))
+        })?;
+        let Some(line) = failed_line else { return reply::from_lua(meter, value) };
+        let text = reply::line(&self.lua.unpack::<LuaString>(value)?.as_bytes());
+        Ok(Reply::Error(format!("{text} script: {}, on @user_script:{line}.", sha1_hex(source))))
+    }
+
+    /// Lets go of what the last run held.
+    fn clean(&mut self) -> mlua::Result<()> {
+        self.lua.set_memory_limit(0)?;
+        self.set_input(Value::Boolean(false), Value::Boolean(false))?;
+        if self.lua.used_memory() > self.live_bytes + GARBAGE_BYTES {
+            self.lua.gc_collect()?;
+            self.live_bytes = self.lua.used_memory();
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cache_and_the_garbage_stay_bounded() {
+        let engine = Engine::default();
+        assert!(engine.machine.take().is_none(), "Lua starts on first use");
+        let padding = "x".repeat(50_000);
+        for index in 0..100 {
+            let source = format!("return #('{index:03}{padding}'):rep(4)");
+            let reply = engine.run(source.as_bytes(), &[], &[], 0, &mut |_| Ok(Reply::Nil));
+            assert_eq!(reply, Ok(Reply::Integer(200_012)));
+        }
+        let machine = engine.machine.take().unwrap();
+        assert!((1..=21).contains(&machine.scripts.len()));
+        assert!(machine.lua.used_memory() < CACHE_BYTES + 2 * GARBAGE_BYTES);
+    }
+}

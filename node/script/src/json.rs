@@ -1,0 +1,278 @@
+//! `cjson.encode` and `cjson.decode`, with the defaults of Redis. Strings are bytes and need not be UTF-8.
+
+use mlua::{Lua, Table, Value};
+
+use crate::meter::Meter;
+use crate::number;
+
+/// How deep arrays and objects may nest. Both directions recurse.
+const DEPTH_MAX: usize = 128;
+/// Bytes of text that cost one step, since each is looked at.
+const BYTES_PER_STEP: usize = 32;
+
+/// Why there is no result.
+pub(crate) enum Failure {
+    /// An error that the script can catch.
+    Invalid(String),
+    /// The run is over.
+    Stopped(mlua::Error),
+}
+
+impl From<mlua::Error> for Failure {
+    fn from(error: mlua::Error) -> Self {
+        Failure::Stopped(error)
+    }
+}
+
+pub(crate) fn encode(lua: &Lua, meter: &Meter, value: &Value) -> Result<Value, Failure> {
+    let mut encoder = Encoder { meter, text: Vec::new() };
+    encoder.value(value, 0)?;
+    Ok(Value::String(lua.create_string(encoder.text)?))
+}
+
+pub(crate) fn decode(lua: &Lua, meter: &Meter, text: &[u8]) -> Result<Value, Failure> {
+    meter.charge((text.len() / BYTES_PER_STEP) as u64)?;
+    let mut decoder = Decoder { lua, meter, text, at: 0 };
+    let value = decoder.value(0)?;
+    if decoder.peek().is_some() { Err(decoder.expected("the end")) } else { Ok(value) }
+}
+
+fn unfit(kind: &str, why: &str) -> Failure {
+    Failure::Invalid(format!("Cannot serialise {kind}: {why}"))
+}
+
+struct Encoder<'a> {
+    meter: &'a Meter,
+    text: Vec<u8>,
+}
+
+impl Encoder<'_> {
+    fn value(&mut self, value: &Value, depth: usize) -> Result<(), Failure> {
+        self.meter.charge_value(0)?;
+        match (value, number::of(value)) {
+            (_, Some(number)) => self.number(number)?,
+            (Value::Nil | Value::LightUserData(_), _) => self.text.extend(b"null"),
+            (Value::Boolean(true), _) => self.text.extend(b"true"),
+            (Value::Boolean(false), _) => self.text.extend(b"false"),
+            (Value::String(text), _) => self.string(&text.as_bytes())?,
+            (Value::Table(table), _) => self.table(table, depth + 1)?,
+            _ => return Err(unfit(value.type_name(), "type not supported")),
+        }
+        Ok(())
+    }
+
+    fn number(&mut self, number: f64) -> Result<(), Failure> {
+        if !number.is_finite() {
+            return Err(unfit("number", "must not be NaN or Inf"));
+        }
+        self.text.extend(number::rounded(number).as_bytes());
+        Ok(())
+    }
+
+    fn string(&mut self, text: &[u8]) -> mlua::Result<()> {
+        self.text.push(b'"');
+        // In pieces, since escaping can make a text six times as long.
+        for piece in text.chunks(4096) {
+            let before = self.text.len();
+            for &byte in piece {
+                match byte {
+                    b'"' | b'\\' | b'/' => self.text.extend([b'\\', byte]),
+                    8 => self.text.extend(b"\\b"),
+                    b'\t' => self.text.extend(b"\\t"),
+                    b'\n' => self.text.extend(b"\\n"),
+                    12 => self.text.extend(b"\\f"),
+                    b'\r' => self.text.extend(b"\\r"),
+                    0..32 | 127 => self.text.extend(format!("\\u{byte:04x}").as_bytes()),
+                    _ => self.text.push(byte),
+                }
+            }
+            self.meter.charge(((self.text.len() - before) / BYTES_PER_STEP) as u64)?;
+        }
+        self.text.push(b'"');
+        Ok(())
+    }
+
+    fn table(&mut self, table: &Table, depth: usize) -> Result<(), Failure> {
+        if depth > DEPTH_MAX {
+            return Err(Failure::Invalid(format!("Cannot serialise, excessive nesting ({depth})")));
+        }
+        if let Some(length) = self.array_length(table)? {
+            for index in 1..=length {
+                self.text.push(if index == 1 { b'[' } else { b',' });
+                self.value(&table.raw_get(index)?, depth)?;
+            }
+            self.text.push(b']');
+            return Ok(());
+        }
+        self.text.push(b'{');
+        for (index, entry) in table.pairs::<Value, Value>().enumerate() {
+            let (key, value) = entry?;
+            if index > 0 {
+                self.text.push(b',');
+            }
+            match (&key, number::of(&key)) {
+                (Value::String(key), _) => self.string(&key.as_bytes())?,
+                (_, Some(key)) => self.string(number::rounded(key).as_bytes())?,
+                _ => return Err(unfit(key.type_name(), "table key must be a number or string")),
+            }
+            self.text.push(b':');
+            self.value(&value, depth)?;
+        }
+        self.text.push(b'}');
+        Ok(())
+    }
+
+    /// The highest key of a table that has keys, all of them positive integers.
+    fn array_length(&self, table: &Table) -> Result<Option<i64>, Failure> {
+        let (mut highest, mut count) = (0, 0);
+        for entry in table.pairs::<Value, Value>() {
+            self.meter.charge_value(0)?;
+            let (Value::Integer(index @ 1..), _) = entry? else { return Ok(None) };
+            highest = highest.max(index);
+            count += 1;
+        }
+        if highest > 10 && highest > 2 * count {
+            return Err(unfit("table", "excessively sparse array"));
+        }
+        Ok((count > 0).then_some(highest))
+    }
+}
+
+struct Decoder<'a> {
+    lua: &'a Lua,
+    meter: &'a Meter,
+    text: &'a [u8],
+    at: usize,
+}
+
+impl Decoder<'_> {
+    /// The next byte that is not white space.
+    fn peek(&mut self) -> Option<u8> {
+        while matches!(self.text.get(self.at), Some(b' ' | b'\t' | b'\n' | b'\r')) {
+            self.at += 1;
+        }
+        self.text.get(self.at).copied()
+    }
+
+    fn accept(&mut self, word: &[u8]) -> bool {
+        self.peek();
+        let found = self.text[self.at..].starts_with(word);
+        self.at += if found { word.len() } else { 0 };
+        found
+    }
+
+    fn expected(&self, what: &str) -> Failure {
+        let found = match self.text.get(self.at) {
+            None => "T_END",
+            Some(b'}') => "T_OBJ_END",
+            Some(b']') => "T_ARR_END",
+            Some(b',') => "T_COMMA",
+            Some(b':') => "T_COLON",
+            Some(_) => "invalid token",
+        };
+        Failure::Invalid(format!("Expected {what} but found {found} at character {}", self.at + 1))
+    }
+
+    fn value(&mut self, depth: usize) -> Result<Value, Failure> {
+        self.meter.charge(4)?;
+        match self.peek() {
+            Some(b'{' | b'[') if depth == DEPTH_MAX => Err(Failure::Invalid(format!(
+                "Found too many nested data structures ({}) at character {}",
+                depth + 1,
+                self.at + 1
+            ))),
+            Some(b'{') => self.table(b'}', depth + 1),
+            Some(b'[') => self.table(b']', depth + 1),
+            Some(b'"') => self.string(),
+            Some(b'-' | b'0'..=b'9') => self.number(),
+            _ if self.accept(b"true") => Ok(Value::Boolean(true)),
+            _ if self.accept(b"false") => Ok(Value::Boolean(false)),
+            _ if self.accept(b"null") => Ok(Value::NULL),
+            _ => Err(self.expected("value")),
+        }
+    }
+
+    fn table(&mut self, end: u8, depth: usize) -> Result<Value, Failure> {
+        let table = self.lua.create_table()?;
+        self.at += 1;
+        let mut first = true;
+        while !self.accept(&[end]) {
+            if !std::mem::take(&mut first) && !self.accept(b",") {
+                let what = if end == b']' { "comma or array end" } else { "comma or object end" };
+                return Err(self.expected(what));
+            }
+            if end == b']' {
+                table.raw_push(self.value(depth)?)?;
+                continue;
+            }
+            if self.peek() != Some(b'"') {
+                return Err(self.expected("object key string"));
+            }
+            let key = self.value(depth)?;
+            if !self.accept(b":") {
+                return Err(self.expected("colon"));
+            }
+            table.raw_set(key, self.value(depth)?)?;
+        }
+        Ok(Value::Table(table))
+    }
+
+    fn number(&mut self) -> Result<Value, Failure> {
+        let rest = &self.text[self.at..];
+        let belongs = |byte: &&u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
+        let digits = &rest[..rest.iter().take_while(belongs).count()];
+        let number = str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
+        let number = number.ok_or_else(|| self.expected("value"))?;
+        self.at += digits.len();
+        Ok(Value::Number(number))
+    }
+
+    fn string(&mut self) -> Result<Value, Failure> {
+        let mut string = Vec::new();
+        self.at += 1;
+        loop {
+            let rest = &self.text[self.at..];
+            let plain = memchr::memchr2(b'"', b'\\', rest).unwrap_or(rest.len());
+            string.extend(&rest[..plain]);
+            self.at += plain;
+            match rest.get(plain) {
+                Some(b'"') => break,
+                Some(_) => {
+                    self.meter.charge(1)?;
+                    let escaped = self.escape().ok_or_else(|| self.expected("an escape code"))?;
+                    string.extend(escaped.encode_utf8(&mut [0; 4]).as_bytes());
+                }
+                None => return Err(self.expected("the end of a string")),
+            }
+        }
+        self.at += 1;
+        Ok(Value::String(self.lua.create_string(string)?))
+    }
+
+    fn escape(&mut self) -> Option<char> {
+        let escaped = match *self.text.get(self.at + 1)? {
+            byte @ (b'"' | b'\\' | b'/') => byte,
+            b'b' => 8,
+            b't' => b'\t',
+            b'n' => b'\n',
+            b'f' => 12,
+            b'r' => b'\r',
+            _ => {
+                let first = self.code_unit()?;
+                let second = if first >> 10 == 0xd800 >> 10 { self.code_unit() } else { None };
+                return char::decode_utf16([first].into_iter().chain(second)).next()?.ok();
+            }
+        };
+        self.at += 2;
+        Some(char::from(escaped))
+    }
+
+    fn code_unit(&mut self) -> Option<u16> {
+        let digits = self.text.get(self.at..self.at + 6)?.strip_prefix(b"\\u")?;
+        let unit = digits
+            .iter()
+            .try_fold(0, |unit, digit| Some(unit << 4 | char::from(*digit).to_digit(16)? as u16))?;
+        self.at += 6;
+        Some(unit)
+    }
+}

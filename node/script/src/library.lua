@@ -1,0 +1,368 @@
+-- Builds the globals of scripts, and returns them with the function that runs a script.
+-- A script reaches only what is listed here, and can change none of it.
+
+local native = ...
+local charge, null = native.charge, native.null
+local find, format, sub = string.find, string.format, string.sub
+
+-- The most characters that a pattern may compare between two interrupts, some tens of milliseconds.
+local MATCH_MAX = 2 ^ 25
+-- The most bytes of a script's error that are reported.
+local FAILURE_MAX = 4096
+
+-- Runs the commands of the current script.
+local host
+
+local function pick(from, names)
+  local picked = {}
+  for name in string.gmatch(names, "%S+") do
+    picked[name] = assert(from[name], name)
+  end
+  return picked
+end
+
+local env = pick(_G, [[assert error getmetatable ipairs next pairs rawequal rawget rawset select
+  setmetatable tonumber type]])
+env._G = env
+env._VERSION = "Lua 5.1"
+env.string = pick(string, "byte len lower rep reverse sub upper")
+env.table = pick(table, "getn")
+env.math = pick(math, [[abs acos asin atan atan2 ceil cos cosh deg exp floor fmod frexp huge ldexp
+  log log10 modf pi pow rad random randomseed sin sinh sqrt tan tanh]])
+env.math.mod = math.fmod
+
+-- Lua 5.1 writes 14 digits, Luau all of them.
+function env.tostring(...)
+  if type((...)) == "number" then
+    return format("%.14g", (...))
+  end
+  return tostring(...)
+end
+
+-- Errors
+
+-- Passes on the errors that end a run: lack of memory, and those from Rust, which are userdata.
+local function screen(ok, ...)
+  if not ok then
+    local failure = ...
+    if failure == "not enough memory" then
+      native.out_of_memory()
+    elseif type(failure) == "userdata" and failure ~= null then
+      error(failure)
+    end
+  end
+  return ok, ...
+end
+
+-- Redis gives pcall the text of an error reply.
+local function as_text(ok, ...)
+  if not ok and type((...)) == "table" and type(rawget((...), "err")) == "string" then
+    return false, rawget((...), "err")
+  end
+  return ok, ...
+end
+
+function env.pcall(...)
+  return as_text(screen(pcall(...)))
+end
+
+local function handle(handler, ok, ...)
+  if ok then
+    return true, ...
+  end
+  local _, result = screen(pcall(handler, (...)))
+  return false, result
+end
+
+-- The handler runs after the stack is unwound, so it cannot hide an error that ends the run.
+function env.xpcall(body, handler, ...)
+  return handle(handler, screen(pcall(body, ...)))
+end
+
+-- Functions of Luau that could work for long without an interrupt
+
+-- As a metamethod, a function in C can be called hundreds of times by one instruction.
+local function interruptible(inner)
+  return function(...)
+    return inner(...)
+  end
+end
+
+env.unpack = interruptible(unpack)
+for name, inner in pick(table, "concat insert maxn remove") do
+  env.table[name] = interruptible(inner)
+end
+
+-- These convert any number of arguments, all of which may be the same huge string.
+local function weighed(inner)
+  return function(...)
+    local count, bytes = select("#", ...), 0
+    for index = 1, count do
+      local argument = select(index, ...)
+      if type(argument) == "string" then
+        bytes += #argument
+      elseif type(argument) == "table" then
+        -- Luau's format can call its __tostring, which may be a function in C.
+        bytes += 262144
+      end
+    end
+    if count > 16 or bytes > 1024 then
+      charge(count * 8 + bytes / 64)
+    end
+    return inner(...)
+  end
+end
+
+env.math.max, env.math.min = weighed(math.max), weighed(math.min)
+env.string.char, env.string.format = weighed(string.char), weighed(format)
+
+local function ascending(left, right)
+  return left < right
+end
+
+-- Sorting is interrupted only by a comparison that is written in Lua.
+function env.table.sort(list, before)
+  table.sort(list, if before == nil then ascending else interruptible(before))
+end
+
+local function visit_each(iterate)
+  return function(list, visit)
+    for key, value in iterate(list) do
+      local result = visit(key, value)
+      if result ~= nil then
+        return result
+      end
+    end
+  end
+end
+
+env.table.foreach, env.table.foreachi = visit_each(pairs), visit_each(ipairs)
+
+local function size(text)
+  return if type(text) == "string" then #text else 32
+end
+
+-- Between two interrupts, the matcher may compare the whole subject with the whole pattern.
+local function bounded(inner)
+  return function(subject, pattern, ...)
+    if size(subject) * size(pattern) > MATCH_MAX then
+      charge(math.huge)
+    end
+    return inner(subject, pattern, ...)
+  end
+end
+
+for name, inner in pick(string, "gmatch gsub match") do
+  env.string[name] = bounded(inner)
+end
+
+local find_pattern = bounded(find)
+
+-- Luau's search for plain text is quadratic and has no interrupts, so long ones are left to Rust.
+function env.string.find(subject, pattern, start, plain)
+  if size(subject) * size(pattern) <= 65536 then
+    return find(subject, pattern, start, plain)
+  end
+  subject, pattern = subject .. "", pattern .. ""
+  if not plain and find(pattern, "[%^$*+?.(%[%%%-]") then
+    return find_pattern(subject, pattern, start)
+  end
+  local skip = math.modf(start or 1)
+  skip = if skip > 0 then skip - 1 elseif skip < 0 then math.max(#subject + skip, 0) else 0
+  local at = skip <= #subject and native.search(subject, pattern, skip)
+  if at then
+    return at, at + #pattern - 1
+  end
+  return nil
+end
+
+-- redis
+
+local redis = { LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3 }
+env.redis = redis
+
+function redis.call(...)
+  local reply, failed = host(...)
+  if failed then
+    error(reply)
+  end
+  return reply
+end
+
+function redis.pcall(...)
+  return (host(...))
+end
+
+function redis.status_reply(...)
+  if select("#", ...) ~= 1 or type((...)) ~= "string" then
+    return { err = "ERR wrong number or type of arguments" }
+  end
+  return { ok = (...) }
+end
+
+function redis.error_reply(...)
+  local reply = redis.status_reply(...)
+  local text = reply.ok
+  if not text then
+    return reply
+  end
+  if sub(text, 1, 1) == "-" then
+    text = sub(text, 2)
+  end
+  -- The first of several words is taken for the code.
+  return { err = if find(text, " ", 1, true) then text else "ERR " .. text }
+end
+
+function redis.sha1hex(...)
+  if select("#", ...) ~= 1 then
+    error({ err = "ERR wrong number of arguments" })
+  end
+  local text = ...
+  if type(text) == "number" then
+    text = env.tostring(text)
+  end
+  return native.sha1hex(if type(text) == "string" then text else "")
+end
+
+function redis.log() end
+
+function redis.replicate_commands()
+  return true
+end
+
+function redis.setresp(version)
+  if tonumber(version) ~= 2 then
+    error({ err = "ERR scripts support only RESP version 2; remove the call of redis.setresp" })
+  end
+end
+
+-- cjson
+
+env.cjson = { null = null }
+
+function env.cjson.encode(value)
+  local text, failure = native.encode(value)
+  if failure then
+    error(failure, 2)
+  end
+  return text
+end
+
+function env.cjson.decode(text)
+  if type(text) ~= "string" and type(text) ~= "number" then
+    error("bad argument #1 to 'decode' (string expected, got " .. type(text) .. ")", 2)
+  end
+  local value, failure = native.decode(text)
+  if failure then
+    error(failure, 2)
+  end
+  return value
+end
+
+-- bit, whose results are signed where those of Luau's bit32 are not
+
+local function unsigned(number)
+  -- Doubles of this size have no fraction, so the sum rounds to the nearest integer.
+  return (number + 1.5 * 2 ^ 52) % 2 ^ 32
+end
+
+local function signed(number)
+  return if number >= 2 ^ 31 then number - 2 ^ 32 else number
+end
+
+local bit = {}
+env.bit = bit
+
+for name, inner in { tobit = bit32.bor, bnot = bit32.bnot, bswap = bit32.byteswap } do
+  bit[name] = function(number)
+    return signed(inner(unsigned(number)))
+  end
+end
+
+for name, inner in pick(bit32, "band bor bxor") do
+  bit[name] = function(first, ...)
+    local result = unsigned(first)
+    for index = 1, select("#", ...) do
+      result = inner(result, unsigned((select(index, ...))))
+    end
+    return signed(result)
+  end
+end
+
+local shifts = pick(bit32, "arshift lshift rshift")
+shifts.rol, shifts.ror = bit32.lrotate, bit32.rrotate
+for name, inner in shifts do
+  bit[name] = function(number, places)
+    return signed(inner(unsigned(number), unsigned(places) % 32))
+  end
+end
+
+function bit.tohex(number, digits)
+  digits = signed(unsigned(digits or 8))
+  local text = format(if digits < 0 then "%08X" else "%08x", unsigned(number))
+  return sub(text, 9 - math.min(math.abs(digits), 8))
+end
+
+-- Sealing. The globals themselves are sealed from Rust, which sets KEYS and ARGV.
+
+for _, value in env do
+  if type(value) == "table" and value ~= env then
+    table.freeze(value)
+  end
+end
+
+getmetatable("").__index = env.string
+table.freeze(getmetatable(""))
+
+setmetatable(env, table.freeze({
+  __index = function(_, name)
+    error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
+  end,
+}))
+
+-- Running
+
+local line
+
+-- Notes the line of the script at which it failed, while the stack still shows it.
+local function locate(failure)
+  for level = 2, 12 do
+    local source, current = debug.info(level, "sl")
+    if source == "user_script" then
+      line = current
+      break
+    end
+  end
+  return failure
+end
+
+local function describe(failure)
+  if type(failure) == "table" then
+    local text = rawget(failure, "err")
+    return if type(text) == "string" then sub(text, 1, FAILURE_MAX) else "ERR unknown error"
+  end
+  local text = sub(tostring(failure), 1, FAILURE_MAX)
+  -- Errors of the functions above are reported where the script called them.
+  local _, last = find(text, "^library:%d+:")
+  if last then
+    text = "user_script:" .. line .. ":" .. sub(text, last + 1)
+  end
+  local readonly = "ttempt to modify a readonly table"
+  if sub(text, -#readonly - 1) == "a" .. readonly then
+    text = sub(text, 1, -#readonly - 2) .. "A" .. readonly
+  end
+  return "ERR " .. text
+end
+
+-- Returns what the script returned, or the text and the line of its error.
+local function run(script, call, seed)
+  host, line = call, 1
+  math.randomseed(seed)
+  local ok, result = screen(xpcall(script, locate))
+  if ok then
+    return result
+  end
+  return describe(result), line
+end
+
+return env, run

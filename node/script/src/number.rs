@@ -1,0 +1,49 @@
+//! Numbers as Redis writes them. Lua has only doubles.
+
+/// A number in a command, as Redis 7.2 writes it: an integer in full, else the fewest digits that read back the same.
+pub(crate) fn exact(number: f64) -> String {
+    if number.fract() == 0.0 && number.abs() <= (1u64 << 62) as f64 {
+        return (number as i64).to_string();
+    }
+    let scientific = format!("{number:e}");
+    let Some((digits, exponent)) = split(&scientific) else { return scientific.to_lowercase() };
+    let decimals = digits.bytes().filter(u8::is_ascii_digit).count() as i32 - 1 - exponent;
+    if (-7..7).contains(&decimals) || decimals > 0 && exponent.abs() < 4 {
+        number.to_string()
+    } else {
+        format!("{digits}e{exponent:+}")
+    }
+}
+
+/// A number in JSON: C's `%.14g`.
+pub(crate) fn rounded(number: f64) -> String {
+    if number.fract() == 0.0 && number.abs() < 1e14 && number != 0.0 {
+        return (number as i64).to_string();
+    }
+    let scientific = format!("{number:.13e}");
+    let Some((digits, exponent)) = split(&scientific) else { return scientific.to_lowercase() };
+    if (-4..14).contains(&exponent) {
+        trim(&format!("{number:.*}", (13 - exponent) as usize)).to_string()
+    } else {
+        format!("{}e{exponent:+03}", trim(digits))
+    }
+}
+
+/// Digits and exponent, which infinity and NaN lack.
+fn split(scientific: &str) -> Option<(&str, i32)> {
+    let (digits, exponent) = scientific.split_once('e')?;
+    Some((digits, exponent.parse().ok()?))
+}
+
+fn trim(digits: &str) -> &str {
+    if digits.contains('.') { digits.trim_end_matches('0').trim_end_matches('.') } else { digits }
+}
+
+/// The number in a value. mlua presents whole doubles as integers, so the way back is exact.
+pub(crate) fn of(value: &mlua::Value) -> Option<f64> {
+    match value {
+        mlua::Value::Integer(whole) => Some(*whole as f64),
+        mlua::Value::Number(number) => Some(*number),
+        _ => None,
+    }
+}
