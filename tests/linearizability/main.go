@@ -1,0 +1,146 @@
+// Checks with Porcupine that atomic operations on one key are linearizable, on real nodes under faults.
+//
+//	go run . [-seconds N] [-seed N] [-only faults|planted] KVASIR
+//
+// A second run turns atomic operations off, and the checker must then find violations. The seed fixes the faults and the
+// clients' random numbers, but not the timing, so a failure may need several runs to return.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"math/rand"
+	"os"
+	"os/signal"
+	"syscall"
+	"time"
+)
+
+var (
+	seconds  = flag.Int("seconds", 30, "how long to inject faults; each kind occurs at least once, which may take longer")
+	seed     = flag.Int64("seed", time.Now().Unix(), "of the faults and the clients")
+	basePort = flag.Int("base-port", 19100, "of the cluster")
+	only     = flag.String("only", "", "make just one run: faults or planted")
+)
+
+const (
+	// Without consensus, clients that collide are enough to break the order.
+	plantedTime = 5 * time.Second
+	// Fewer answers in a workload would pass the checker without showing much.
+	fewestAnswers = 100
+)
+
+func main() {
+	flag.Parse()
+	if flag.NArg() != 1 || (*only != "" && *only != "faults" && *only != "planted") {
+		fmt.Fprintln(os.Stderr, "usage: linearizability [options] KVASIR")
+		flag.PrintDefaults()
+		os.Exit(2)
+	}
+	// `kvasir dev` outlives its stdin, so a signal must not skip stopping it.
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	var err error
+	if *only != "planted" {
+		fmt.Printf("atomic operations under faults, -seed %d\n", *seed)
+		err = run(ctx, flag.Arg(0), false)
+	}
+	if err == nil && *only != "faults" {
+		fmt.Println("planted bug: the same clients with `--atomic off`")
+		err = run(ctx, flag.Arg(0), true)
+	}
+	if err != nil {
+		fmt.Fprintf(os.Stderr, "FAILED with -seed %d:\n%v\n", *seed, err)
+		os.Exit(1)
+	}
+}
+
+// run records and checks the histories of a new cluster. Its directory is kept after a failure.
+func run(ctx context.Context, binary string, planted bool) (err error) {
+	folder, err := os.MkdirTemp("", "kvasir-linearizability-")
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if err == nil {
+			err = os.RemoveAll(folder)
+		} else {
+			err = fmt.Errorf("%w\nlogs and histories are in %s", err, folder)
+		}
+	}()
+	cluster, err := startCluster(ctx, binary, folder)
+	if err != nil {
+		return err
+	}
+	defer cluster.stop()
+	if err := cluster.declare(buckets, planted); err != nil {
+		return err
+	}
+
+	load := newLoad(planted)
+	for node := 0; node < nodes; node++ {
+		load.addClients(node)
+	}
+	var faults []fault
+	if planted {
+		cluster.wait(plantedTime)
+	} else {
+		faults = injectFaults(cluster, load, rand.New(rand.NewSource(*seed)), time.Duration(*seconds)*time.Second)
+	}
+	load.stop()
+	if cluster.err == nil && !planted {
+		load.readAll()
+	}
+	cluster.stop()
+
+	// What was recorded is checked even if the cluster failed.
+	verdicts := check(load, faults, folder)
+	problems := append(load.complaints(), cluster.err)
+	if planted {
+		problems = append(problems, judgePlanted(verdicts))
+	} else {
+		problems = append(problems, judge(verdicts), judgeFaults(faults, load.records()))
+	}
+	return errors.Join(problems...)
+}
+
+func judge(verdicts []verdict) error {
+	var problems []error
+	for _, v := range verdicts {
+		if v.illegal > 0 {
+			problems = append(problems, fmt.Errorf("%s: %d of %d keys are not linearizable", v.name, v.illegal, v.keys))
+		}
+		if v.undecided > 0 {
+			problems = append(problems, fmt.Errorf("%s: the checker timed out on %d keys", v.name, v.undecided))
+		}
+		if v.example != "" {
+			problems = append(problems, fmt.Errorf("  see %s.html and .txt", v.example))
+		}
+		if v.outcomes[answered] < fewestAnswers {
+			problems = append(problems, fmt.Errorf("%s: only %d operations succeeded", v.name, v.outcomes[answered]))
+		}
+		for _, command := range v.neverAnswered {
+			problems = append(problems, fmt.Errorf("%s: %s never succeeded", v.name, command))
+		}
+	}
+	return errors.Join(problems...)
+}
+
+// judgePlanted wants a violation for each protocol, since their clients share no code.
+func judgePlanted(verdicts []verdict) error {
+	var redis, http int
+	for _, v := range verdicts {
+		if v.bucket == siblings {
+			http += v.illegal
+		} else {
+			redis += v.illegal
+		}
+	}
+	if redis == 0 || http == 0 {
+		return fmt.Errorf("the planted bug was missed: %d Redis keys and %d HTTP keys are not linearizable", redis, http)
+	}
+	fmt.Println("the planted bug was found")
+	return nil
+}
