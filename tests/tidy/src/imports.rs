@@ -13,8 +13,10 @@ const CORE: &[Row] = &[
     ("id", &[]),
     ("limits", &[]),
     ("explore", &[]),
+    ("linearizability", &[]),
     ("flow", &[]),
     ("version", &["id", "limits"]),
+    ("atomic", &["version"]),
     ("ring", &["id", "limits", "version", "quorum"]),
     ("consensus", &["id", "limits", "ring"]),
     ("gossip", &["id", "limits", "ring", "reclaim"]),
@@ -125,7 +127,7 @@ const NODE: &[Row] = &[
     ("world", &["planted", "remote", "tls"]),
     ("faults", &["world", "config"]),
     ("peer", &["world", "remote", "tls", "config", "backpressure"]),
-    ("replica", &["world", "planted", "config", "peer"]),
+    ("replica", &["world", "planted", "config", "peer", "small_files"]),
     ("small_files", &[]),
     ("batcher", &[]),
     ("cluster", &["world", "planted", "config", "peer", "replica", "small_files"]),
@@ -241,6 +243,19 @@ const CERTIFICATES: &[Row] = &[
     ("authority", &["error", "subject", "key", "certificate"]),
 ];
 
+/// `kvasir-script`: limits and conversions below, the globals of a script above them, the engine on top.
+const SCRIPT: &[Row] = &[
+    ("checkpoints", &[]),
+    ("digest", &[]),
+    ("meter", &[]),
+    ("number", &[]),
+    ("compile", &["checkpoints"]),
+    ("json", &["meter", "number"]),
+    ("reply", &["meter", "number"]),
+    ("library", &["digest", "meter", "json"]),
+    ("engine", &["digest", "meter", "compile", "reply", "library"]),
+];
+
 /// `kvasir-config`: one room, since a configuration is read and checked as a whole.
 const CONFIG: &[Row] = &[
     ("security", &[]),
@@ -349,9 +364,17 @@ const CRATES: &[(&str, &str, &[Row], &[&str])] = &[
         "node/src/",
         "kvasir",
         NODE,
-        &["kvasir_certificates", "kvasir_core", "kvasir_storage", "kvasir_config", "kvasir_cli"],
+        &[
+            "kvasir_certificates",
+            "kvasir_core",
+            "kvasir_storage",
+            "kvasir_config",
+            "kvasir_cli",
+            "kvasir_script",
+        ],
     ),
     ("node/certificates/src/", "kvasir_certificates", CERTIFICATES, &[]),
+    ("node/script/src/", "kvasir_script", SCRIPT, &[]),
     ("node/config/src/", "kvasir_config", CONFIG, &["kvasir_core", "kvasir_storage"]),
     (
         "node/cli/src/",

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::admin_api::problem::{Problem, code};
 use crate::quorum::Level;
-use crate::ring::{BucketSettings, Document, DocumentHash, Durability, Mode, Sealed};
+use crate::ring::{Atomic, BucketSettings, Document, DocumentHash, Durability, Mode, Sealed};
 
 /// `POST /v1/cluster/init`: form the cluster, once. Answered by [`DocumentAnswer`] of epoch 1.
 ///
@@ -58,6 +58,9 @@ pub struct BucketDefaults {
     /// `siblings` or `lastWriteWins`; built-in `siblings`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<Mode>,
+    /// `off`, `conditional` or `all`; built-in `conditional`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub atomic: Option<Atomic>,
 }
 
 impl BucketDefaults {
@@ -71,6 +74,7 @@ impl BucketDefaults {
             sloppy: self.sloppy.unwrap_or(built_in.sloppy),
             ttl: self.ttl.or(built_in.ttl),
             mode: self.mode.unwrap_or(built_in.mode),
+            atomic: self.atomic.unwrap_or(Atomic::Conditional),
         }
     }
 }

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::check::MAX_BUCKETS;
-use super::document::{BucketSettings, Document, Durability, Mode};
+use super::document::{Atomic, BucketSettings, Document, Durability, Mode};
 use super::names::BucketName;
 
 use crate::quorum::Level;
@@ -43,6 +43,9 @@ pub struct SettingsChange {
     /// `siblings`, `lastWriteWins` or `redis`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<Mode>,
+    /// `off`, `conditional` or `all`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub atomic: Option<Atomic>,
 }
 
 /// A field that is there, be it `null`.
@@ -60,6 +63,7 @@ impl SettingsChange {
             sloppy: self.sloppy.unwrap_or(before.sloppy),
             ttl: self.ttl.unwrap_or(before.ttl),
             mode: self.mode.unwrap_or(before.mode),
+            atomic: self.atomic.unwrap_or(before.atomic),
         }
     }
 }

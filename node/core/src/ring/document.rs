@@ -108,10 +108,13 @@ pub struct BucketSettings {
     pub ttl: Option<u64>,
     /// How concurrent writes are resolved. Fixed once the bucket is declared.
     pub mode: Mode,
+    /// Which writes are linearizable. Left out while `off`, since version 0.6 does not know it.
+    #[serde(default, skip_serializing_if = "Atomic::is_off")]
+    pub atomic: Atomic,
 }
 
 impl Default for BucketSettings {
-    /// Majorities, `group`, sloppy, no expiry, siblings.
+    /// Majorities, `group`, sloppy, no expiry, siblings, nothing atomic.
     fn default() -> Self {
         Self {
             r: Level::Quorum,
@@ -120,6 +123,7 @@ impl Default for BucketSettings {
             sloppy: true,
             ttl: None,
             mode: Mode::Siblings,
+            atomic: Atomic::Off,
         }
     }
 }
@@ -136,6 +140,25 @@ pub enum Durability {
     Group,
     /// Synced before the answer, without waiting for a batch.
     Each,
+}
+
+/// Which writes of a bucket are linearizable ([`crate::atomic`]), and so need a majority of the key's owners.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Atomic {
+    /// None.
+    #[default]
+    Off,
+    /// Those that depend on what the key holds.
+    Conditional,
+    /// Every write.
+    All,
+}
+
+impl Atomic {
+    pub fn is_off(&self) -> bool {
+        *self == Self::Off
+    }
 }
 
 /// How a bucket treats concurrent writes.

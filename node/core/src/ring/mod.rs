@@ -52,7 +52,8 @@ pub use buckets::{BucketRefused, SettingsChange};
 pub use check::InvalidDocument;
 pub use consistent_hash::key_hash;
 pub use document::{
-    BucketSettings, Clears, Document, DocumentHash, Durability, Mode, Owner, PartitionEntry, Sealed,
+    Atomic, BucketSettings, Clears, Document, DocumentHash, Durability, Mode, Owner,
+    PartitionEntry, Sealed,
 };
 pub use first::NewCluster;
 pub use handover::{Handover, Handovers};

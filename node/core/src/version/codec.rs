@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! set      = version(1) context count sibling*            siblings by rising dot; a later version if it must be
-//!          | 4 fields(1) incarnation set                  an envelope around versions 1 to 3; fields: 1
+//!          | 4 fields(1) [incarnation] [register] set     an envelope around versions 1 to 3; fields: 1, 2
 //! context  = count (actor count)* count dot*              vector by rising actor, cloud by rising dot
 //! actor    = tag(8, big-endian) serial
 //! dot      = actor count
@@ -28,6 +28,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::dot::{Actor, Dot};
 use super::hybrid_clock::Stamp;
+use super::register::{Ballot, Register};
 use super::set::SiblingSet;
 use super::sibling::{Payload, Sibling};
 use super::table::{self, Omitted, TABLE_VERSION};
@@ -39,11 +40,12 @@ pub const SET_VERSION: u8 = 1;
 /// Of sets with lives in buckets of the `redis` mode ([`super::redis_commands`]).
 pub const TYPED_VERSION: u8 = 2;
 
-/// Of sets in a bucket that was cleared.
+/// Of sets in a bucket that was cleared, and of those with a [`Register`].
 pub const ENVELOPE_VERSION: u8 = 4;
 
 /// Each bit of an envelope's second byte announces a field.
 const FIELD_INCARNATION: u8 = 1;
+const FIELD_REGISTER: u8 = 2;
 
 const FLAG_VALUE: u8 = 1;
 const FLAG_CONTENT_TYPE: u8 = 2;
@@ -116,7 +118,9 @@ impl SiblingSet {
     /// Roughly the bytes it takes when encoded, with the head of a record.
     pub(super) fn weight(&self) -> usize {
         let values: usize = self.siblings().values().map(Sibling::weight).sum();
-        16 * (1 + self.context().vector().len()) + values
+        16 * (1 + self.context().vector().len())
+            + values
+            + self.register().map_or(0, Register::weight)
     }
 
     /// Appends the canonical bytes.
@@ -126,9 +130,14 @@ impl SiblingSet {
 
     /// The same for an excerpt, with the parts that it lacks.
     pub(super) fn encode_with(&self, omitted: &Omitted<'_>, out: &mut Vec<u8>) {
-        if self.incarnation() > 0 {
-            out.extend([ENVELOPE_VERSION, FIELD_INCARNATION]);
-            put_number(out, self.incarnation());
+        let (cleared, register) = (self.incarnation() > 0, self.register());
+        if cleared || register.is_some() {
+            let fields = if cleared { FIELD_INCARNATION } else { 0 };
+            out.extend([ENVELOPE_VERSION, fields | register.map_or(0, |_| FIELD_REGISTER)]);
+            if cleared {
+                put_number(out, self.incarnation());
+            }
+            register.into_iter().for_each(|register| register.encode_into(out));
         }
         let version = self.version();
         out.push(version);
@@ -187,14 +196,14 @@ impl SiblingSet {
         mut reader: Reader<'a>,
         omit: impl FnMut(table::Entry<'a>, &mut Reader<'a>) -> bool,
     ) -> Result<Self, CodecError> {
-        let (incarnation, version) = reader.set_header()?;
+        let (incarnation, register, version) = reader.envelope(Register::read)?;
         let set = match version {
             TABLE_VERSION => table::read_set(&mut reader, omit)?,
             _ => reader.set(version)?,
         };
         reader.end()?;
         match set.version() == version {
-            true => Ok(set.in_incarnation(incarnation)),
+            true => Ok(set.in_incarnation(incarnation).with_register(register)),
             false => {
                 Err(CodecError::NotCanonical("a record uses a newer format version than it needs"))
             }
@@ -360,22 +369,43 @@ impl<'a> Reader<'a> {
 
     /// The incarnation of a set, and the version of what follows: 1 to 3.
     pub(super) fn set_header(&mut self) -> Result<(u64, u8), CodecError> {
-        match self.byte("set")? {
-            version @ SET_VERSION..=TABLE_VERSION => Ok((0, version)),
-            ENVELOPE_VERSION => {
-                match (self.byte("an envelope")?, self.number("an incarnation")?, self.byte("set")?)
-                {
-                    (
-                        FIELD_INCARNATION,
-                        incarnation @ 1..,
-                        version @ SET_VERSION..=TABLE_VERSION,
-                    ) => Ok((incarnation, version)),
-                    _ => Err(CodecError::NotCanonical("an envelope is invalid")),
-                }
-            }
+        self.envelope(Register::skip).map(|(incarnation, _, version)| (incarnation, version))
+    }
+
+    /// The ballot of a set's register, if it has one.
+    pub(super) fn accepted(&mut self) -> Result<Option<Ballot>, CodecError> {
+        self.envelope(Register::skip).map(|(_, ballot, _)| ballot)
+    }
+
+    /// As [`Self::set_header`], with what `register` makes of the register between the two.
+    #[inline]
+    fn envelope<T>(
+        &mut self,
+        register: impl FnOnce(&mut Self) -> Result<T, CodecError>,
+    ) -> Result<(u64, Option<T>, u8), CodecError> {
+        let invalid = CodecError::NotCanonical("an envelope is invalid");
+        let fields = match self.byte("set")? {
+            version @ SET_VERSION..=TABLE_VERSION => return Ok((0, None, version)),
+            ENVELOPE_VERSION => self.byte("an envelope")?,
             found => {
-                Err(CodecError::UnknownVersion { what: "set", found, known: ENVELOPE_VERSION })
+                return Err(CodecError::UnknownVersion {
+                    what: "set",
+                    found,
+                    known: ENVELOPE_VERSION,
+                });
             }
+        };
+        if !(1..=FIELD_INCARNATION | FIELD_REGISTER).contains(&fields) {
+            return Err(invalid);
+        }
+        let incarnation =
+            (fields & FIELD_INCARNATION != 0).then(|| self.number("an incarnation")).transpose()?;
+        let register = (fields & FIELD_REGISTER != 0).then(|| register(self)).transpose()?;
+        match self.byte("set")? {
+            version @ SET_VERSION..=TABLE_VERSION if incarnation != Some(0) => {
+                Ok((incarnation.unwrap_or(0), register, version))
+            }
+            _ => Err(invalid),
         }
     }
 

@@ -55,6 +55,21 @@ impl Actor {
         Self { tag: self.tag, serial: own | (lane as u64) << LANE_SHIFT }
     }
 
+    /// The actor of atomic writes that rank directly after those of this one: nothing else has the next tag.
+    pub(crate) const fn successor(self, serial: u64) -> Self {
+        Self { tag: self.tag.wrapping_add(1), serial }
+    }
+
+    /// Whether this is such an actor of `other`.
+    pub(super) const fn succeeds(self, other: Self) -> bool {
+        self.tag == other.tag.wrapping_add(1) && self.serial >> (LANE_SHIFT - 1) == 1
+    }
+
+    /// A serial for atomic writes, made of random bits. No node counts that far.
+    pub(crate) const fn atomic_serial(random: u64) -> u64 {
+        random >> (u64::BITS - LANE_SHIFT) | 1 << (LANE_SHIFT - 1)
+    }
+
     /// The dot of this actor's `count`-th write.
     pub const fn dot(self, count: u64) -> Dot {
         Dot { actor: self, count }

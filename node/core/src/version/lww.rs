@@ -112,8 +112,12 @@ impl SiblingSet {
         }
         let rank = (own.stamp, written);
         let all = self.siblings().iter().map(|(&dot, sibling)| (sibling.stamp, dot));
-        let mut above: Vec<(Stamp, Dot)> =
-            all.filter(|place| *place > rank && !delta.context().covers(&place.1)).collect();
+        // Atomic writes that have read this one come after it, so it need not be repeated for them.
+        let follows =
+            |(stamp, dot): (Stamp, Dot)| stamp == own.stamp && dot.actor.succeeds(written.actor);
+        let mut above: Vec<(Stamp, Dot)> = all
+            .filter(|place| *place > rank && !delta.context().covers(&place.1) && !follows(*place))
+            .collect();
         above.sort_unstable_by(|a, b| b.cmp(a));
         above.truncate(OUTRANKED_MAX);
         let (stamp, _) = *above.first()?;

@@ -13,7 +13,7 @@
 //! [`table`] lay sets out as bytes, [`record`] is what a replica stores, [`mint`] makes new dots (those of increments on
 //! `lanes`) and judges incoming contexts, [`token`] carries a context through a client, [`shape`] is a set without its
 //! values, [`prune`] drops what a context need not say any more, [`expiry`] frees expired values, and [`summary`]
-//! tells whether a record counts as a key.
+//! tells whether a record counts as a key. [`register`] is the state of atomic operations ([`crate::atomic`]).
 //!
 //! Redis commands: [`step`] says what one does, [`redis_value`] what a key shows, and [`redis_commands`] runs the one on the other, with
 //! the [`number`]s of Redis. [`collection`] is a hash or a set as one value, and an [`excerpt`] a few of its parts.
@@ -38,6 +38,7 @@ pub mod prune;
 pub mod record;
 pub mod redis_commands;
 pub mod redis_value;
+pub mod register;
 pub mod set;
 pub mod shape;
 pub mod sibling;
@@ -60,11 +61,12 @@ pub use mint::{ContextRefused, Minted, Minter};
 pub use record::Record;
 pub use redis_commands::{Change, Key, Leaf};
 pub use redis_value::Kind;
+pub use register::{Ballot, Register};
 pub use set::SiblingSet;
 pub use shape::Shape;
 pub use sibling::{Life, Payload, Sibling};
 pub use sorted::SortedMap;
-pub use step::{Only, Step, Told, Until, What, Wrong};
+pub use step::{Only, Script, Step, Told, Until, What, Wrong};
 pub use summary::{Summary, Visible};
 pub use table::Omitted;
 pub use token::{Token, TokenError, TokenKey};

@@ -51,11 +51,12 @@ fn all_of(actor: Actor) -> std::ops::RangeInclusive<Dot> {
 }
 
 impl Minter {
-    /// The record without these rows, written one behind the other; none unless each is spent in it and none is
-    /// of this start. A note to count on an actor of an earlier start goes with its row.
+    /// The record without these rows, written one behind the other; none unless each is spent in it, none is
+    /// of this start, and no proposal is open. A note to count on an actor of an earlier start goes with its row.
     pub fn fold(&self, mut record: Record, rows: &[Dot]) -> Option<Record> {
         let own = |row: &[Dot]| row.iter().any(|dot| dot.actor.tag == self.tag());
-        if rows.is_empty() || !rows_in(rows).all(|row| !own(row) && record.set.is_spent(row)) {
+        let spent = |row: &[Dot]| !own(row) && record.set.is_spent(row);
+        if rows.is_empty() || record.set.has_open_proposal() || !rows_in(rows).all(spent) {
             return None;
         }
         record.set = record.set.without(rows.iter().map(|row| row.actor));

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::codec::{CodecError, Reader, put_actor};
 use super::dot::Actor;
+use super::register::Ballot;
 use super::set::SiblingSet;
 use super::table::{Entry, Omitted};
 
@@ -91,6 +92,15 @@ impl Record {
     /// The incarnation of the set in a stored record; none if these are not the first bytes of one.
     pub fn incarnation(record: &[u8]) -> Option<u64> {
         Some(Reader::new(Self::set_bytes(record)?).set_header().ok()?.0)
+    }
+
+    /// The highest ballot that was accepted into a stored record.
+    ///
+    /// # Errors
+    /// These are not the first bytes of a record.
+    pub fn accepted(record: &[u8]) -> Result<Option<Ballot>, CodecError> {
+        let set = Self::set_bytes(record).ok_or(CodecError::Truncated("a record's header"))?;
+        Reader::new(set).accepted()
     }
 
     /// Whether an encoded set knows of no write.

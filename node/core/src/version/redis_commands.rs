@@ -14,9 +14,11 @@
 //! A command runs on what a quorum holds ([`Key::of`]) and covers only what it has read. Commands of one transaction run
 //! one after another on one such reading and leave one write ([`Key::change`]).
 //!
-//! Two clients may do so at the same moment. Then the later write of a value stays: of two APPENDs one is lost, and two
-//! SETs with NX may both be told that they succeeded. Of increments none is lost, and what was added to a hash or a set
-//! beside a delete stays. Whoever reads afterwards sees the same everywhere.
+//! Unless the commands are atomic ([`crate::atomic`]), two clients may do so at the same moment. Then the later write of a
+//! value stays. Of increments none is lost, and what was added to a hash or a set beside a delete stays. Whoever reads
+//! afterwards sees the same everywhere.
+
+mod change;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,15 +27,14 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use rand::seq::index::sample;
 
-use super::counter::Counter;
 use super::hybrid_clock::Stamp;
 use super::number::{Fraction, integer};
 use super::redis_value::{Kind, joined};
 use super::set::SiblingSet;
-use super::sibling::{Payload, Sibling};
+use super::sibling::Payload;
 use super::step::{Only, Step, Told, Until, What, Wrong};
-use super::version_vector::Context;
 use crate::limits::{PARTS_MAX_BYTES, VALUE_HARD_MAX_BYTES};
+pub use change::{Change, Leaf};
 
 /// What a part of a hash or a set takes beside its name and value, about.
 pub(super) const PART_BYTES: usize = 16;
@@ -118,41 +119,8 @@ pub struct Key {
     bytes: usize,
     ends_ms: Option<u64>,
     wrote: Wrote,
-}
-
-/// What steps leave to be written.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Change {
-    /// What it takes the place of.
-    pub covers: Context,
-    /// What was written.
-    pub leaves: Vec<Leaf>,
-    /// How many increments of each counter.
-    pub counts: Vec<(Counter, u64)>,
-    /// The highest stamp that was read: this write comes after it.
-    pub above: Stamp,
-}
-
-/// One thing that is written.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Leaf {
-    pub payload: Payload,
-    /// When it ends, in Unix milliseconds.
-    pub ends_ms: Option<u64>,
-    /// The stamp that it is to have, where it is not that of the write.
-    pub stamp: Option<Stamp>,
-}
-
-impl Leaf {
-    fn of(payload: Payload) -> Self {
-        Self { payload, ends_ms: None, stamp: None }
-    }
-
-    /// As the write with this stamp leaves it.
-    pub fn sibling(self, stamp: Stamp) -> Sibling {
-        let Self { payload, ends_ms: expires_ms, .. } = self;
-        Sibling { stamp: self.stamp.unwrap_or(stamp), expires_ms, payload }
-    }
+    /// Sums are written as values, not as increments.
+    atomic: bool,
 }
 
 impl Key {
@@ -161,7 +129,7 @@ impl Key {
         let sight = set.sight(now_ms);
         let (text, parts, wrote) = (Cell::default(), BTreeMap::new(), Wrote::default());
         let (kind, ends_ms) = (sight.kind, sight.ends_ms);
-        let mut key = Self { now_ms, kind, text, parts, bytes: 0, ends_ms, wrote };
+        let mut key = Self { now_ms, kind, text, parts, bytes: 0, ends_ms, wrote, atomic: false };
         key.text.text = sight.text.and_then(|(_, sibling)| sibling.payload.value().cloned());
         if kind.is_none_or(|kind| kind == Kind::Text) && set.counts().is_empty() {
             return key;
@@ -187,6 +155,22 @@ impl Key {
         }
         key.bytes = key.parts.iter().map(|(name, cell)| size(name, cell)).sum();
         key
+    }
+
+    /// The same for commands that no other atomic command runs beside.
+    pub(crate) fn atomic(set: &SiblingSet, now_ms: u64) -> Self {
+        Self { atomic: true, ..Self::of(set, now_ms) }
+    }
+
+    /// What removes the entries that have expired by `now_ms`; none unless the key's TTL is over.
+    pub(crate) fn expiry(set: &SiblingSet, now_ms: u64) -> Option<Change> {
+        set.sight(now_ms).over_ms?;
+        let mut key = Self::of(set, now_ms);
+        match key.kind {
+            None => key.delete(Whole::All),
+            Some(_) => key.live(Until::Ever),
+        }
+        key.change(set)
     }
 
     /// What it is; none where it is not there.
@@ -270,7 +254,7 @@ impl Key {
     /// Does it, or leaves the key as it is.
     fn does(&mut self, what: &What, told: &mut Told) -> Result<(), Wrong> {
         match what {
-            What::Look => {}
+            What::Look | What::Watch | What::Unchanged(_) | What::Script(_) => {}
             What::Set(value, until) => {
                 self.replace(value.clone(), *until == Until::Kept);
                 self.live(*until);
@@ -384,6 +368,7 @@ impl Key {
             // Nothing that could be counted would be left.
             (0, None) => self.rewrite(field, sum.clone())?,
             (0, Some(_)) => {}
+            _ if self.atomic => self.rewrite(field, sum.clone())?,
             _ => self.counter(field)?.add(by),
         }
         Ok(sum)
@@ -472,95 +457,6 @@ impl Key {
         }
         gone
     }
-
-    /// What is to be written after the steps that were taken on `read`; none where they changed nothing.
-    pub fn change(self, read: &SiblingSet) -> Option<Change> {
-        let Wrote { whole, life, counts, names } = &self.wrote;
-        let above = read.top().map_or(Stamp::default(), |(_, sibling)| sibling.stamp);
-        let (covers, leaves) = match whole {
-            Whole::Nothing if !life && !counts && names.is_empty() => return None,
-            Whole::Nothing => self.in_parts(read),
-            _ => (read.context().clone(), self.as_a_whole(read, above)),
-        };
-        let parts = self.parts.iter().map(|(name, cell)| (Some(name), cell));
-        let counts = [(None, &self.text)].into_iter().chain(parts).flat_map(|(field, cell)| {
-            let counter = move |down| Counter { field: field.cloned(), down };
-            cell.increments().map(move |(down, amount)| (counter(down), amount))
-        });
-        Some(Change { covers, counts: counts.collect(), leaves, above })
-    }
-
-    /// What is written over all that was read.
-    fn as_a_whole(&self, read: &SiblingSet, above: Stamp) -> Vec<Leaf> {
-        let life = Leaf { ends_ms: self.ends_ms, ..Leaf::of(Payload::Life) };
-        if let Some(text) = &self.text.text {
-            let bytes = text.clone();
-            // Where the key was not there, an old life would end it.
-            let was_there = || read.sight(self.now_ms).kind.is_some();
-            if self.wrote.whole == Whole::Value && !self.wrote.life && was_there() {
-                let kept = Leaf::of(Payload::Kept(bytes));
-                return [kept].into_iter().chain(read.life()).collect();
-            }
-            let payload = Payload::Value { bytes, content_type: None };
-            return vec![Leaf { payload, ..life }];
-        }
-        // Of a hash that was emptied no more is gone than what was read: a value that somebody gave the key meanwhile is
-        // newer than this.
-        let stamp = (self.wrote.whole == Whole::Emptied).then_some(above);
-        let gone = Leaf { stamp, ..Leaf::of(Payload::Tombstone) };
-        let lives = self.ends_ms.is_some().then_some(life);
-        [gone].into_iter().chain(lives).chain(self.written_parts()).collect()
-    }
-
-    /// The parts that were given a value.
-    fn written_parts(&self) -> impl Iterator<Item = Leaf> + '_ {
-        let written = self.parts.iter().filter(|(name, _)| self.wrote.names.contains(*name));
-        written.filter_map(|(name, cell)| {
-            let (name, value) = (name.clone(), cell.text.clone()?);
-            Some(Leaf::of(match self.kind {
-                Some(Kind::Set) => Payload::Member(name),
-                _ => Payload::Field { name, value },
-            }))
-        })
-    }
-
-    /// What is written beside what stays, and what it takes the place of: what was there under the same names, and what
-    /// is over or of another type.
-    fn in_parts(&self, read: &SiblingSet) -> (Context, Vec<Leaf>) {
-        let (sight, names) = (read.sight(self.now_ms), &self.wrote.names);
-        // Whoever makes a key takes over no old life.
-        let lives = self.wrote.life || sight.kind.is_none();
-        let (mut covers, mut newest) = (Context::new(), None::<(Stamp, bool)>);
-        for (dot, sibling) in read.siblings() {
-            let replaced = match &sibling.payload {
-                Payload::Life => lives,
-                payload => payload.part().is_some_and(|name| names.contains(name)),
-            };
-            if !replaced && !sight.is_gone(sibling) {
-                continue;
-            }
-            covers.insert(*dot);
-            let over = sight.over_ms.is_some();
-            if sibling.payload.is_text() || sibling.payload == Payload::Life && over {
-                let keeps_life = !sibling.payload.tells_life() && !over;
-                newest = newest.max(Some((sibling.stamp, keeps_life)));
-            }
-        }
-        for run in read.counts().runs() {
-            let replaced = run.of.field.as_ref().is_some_and(|name| names.contains(name));
-            if replaced || sight.counts_nothing(run.of) {
-                covers.insert_run(run.first, run.last);
-            }
-        }
-        // An older text that nobody had read must not come back.
-        let gone = newest.map(|(stamp, keeps_life)| {
-            let payload = if keeps_life { Payload::Void } else { Payload::Tombstone };
-            Leaf { stamp: Some(stamp), ..Leaf::of(payload) }
-        });
-        let life =
-            self.wrote.life.then(|| Leaf { ends_ms: self.ends_ms, ..Leaf::of(Payload::Life) });
-        (covers, self.written_parts().chain(life).chain(gone).collect())
-    }
 }
 
 fn size(name: &Bytes, cell: &Cell) -> usize {
@@ -576,14 +472,6 @@ fn chosen<'a>(names: impl Iterator<Item = &'a Bytes>, count: u64, seed: u64) -> 
 }
 
 impl SiblingSet {
-    /// The newest word on how long the key lives, as one that says nothing else.
-    fn life(&self) -> Option<Leaf> {
-        let told = self.siblings().iter().filter(|(_, one)| one.payload.tells_life());
-        let (_, newest) = told.max_by_key(|(dot, sibling)| (sibling.stamp, **dot))?;
-        let (ends_ms, stamp) = (newest.expires_ms, Some(newest.stamp));
-        Some(Leaf { payload: Payload::Life, ends_ms, stamp })
-    }
-
     /// Whether a read at `now_ms` shows nothing of it, whatever the mode of its bucket.
     pub fn shows_nothing(&self, now_ms: u64) -> bool {
         match self.is_typed() {

@@ -9,11 +9,14 @@
 //!
 //! A set belongs to one incarnation of its bucket ([`crate::ring::clear`]), and replaces any set of an earlier one.
 //!
+//! The Paxos state of the key travels with it, and the newer one is kept ([`super::register`]).
+//!
 //! Invariant: the context covers the dot of every sibling and of every increment. It holds by construction; the decoder
 //! refuses bytes that break it.
 
 use super::counter::{Counts, Run};
 use super::dot::{Actor, Dot};
+use super::register::Register;
 use super::sibling::Sibling;
 use super::sorted::SortedMap;
 use super::version_vector::Context;
@@ -25,6 +28,7 @@ pub struct SiblingSet {
     siblings: SortedMap<Dot, Sibling>,
     counts: Counts,
     incarnation: u64,
+    register: Option<Box<Register>>,
 }
 
 impl SiblingSet {
@@ -35,6 +39,7 @@ impl SiblingSet {
             siblings: SortedMap::new(),
             counts: Counts::new(),
             incarnation: 0,
+            register: None,
         }
     }
 
@@ -42,18 +47,13 @@ impl SiblingSet {
     /// is what travels to the replicas; each merges it.
     pub fn delta(mut seen: Context, dot: Dot, sibling: Sibling) -> Self {
         seen.insert(dot);
-        Self {
-            context: seen,
-            siblings: vec![(dot, sibling)].into(),
-            counts: Counts::new(),
-            incarnation: 0,
-        }
+        Self { context: seen, siblings: vec![(dot, sibling)].into(), ..Self::new() }
     }
 
     /// The set with these parts, or `None` if a sibling's dot is not covered by the context.
     pub fn from_parts(context: Context, siblings: SortedMap<Dot, Sibling>) -> Option<Self> {
         let sound = siblings.keys().all(|dot| dot.count > 0 && context.covers(dot));
-        sound.then_some(Self { context, siblings, counts: Counts::new(), incarnation: 0 })
+        sound.then_some(Self { context, siblings, ..Self::new() })
     }
 
     /// This set, which had no increments, with these, or `None` if one of them is not covered by the context.
@@ -74,6 +74,23 @@ impl SiblingSet {
     /// The epoch of the last clear of its bucket before it was written; 0 if there was none.
     pub fn incarnation(&self) -> u64 {
         self.incarnation
+    }
+
+    /// The same content with this Paxos state.
+    #[must_use]
+    pub fn with_register(self, register: Option<Register>) -> Self {
+        Self { register: register.map(Box::new), ..self }
+    }
+
+    /// The Paxos state; none unless an atomic operation has changed the key.
+    pub fn register(&self) -> Option<&Register> {
+        self.register.as_deref()
+    }
+
+    /// Whether it holds a proposal that may yet be committed. Reclaim must leave such a record alone: a copy of the proposal
+    /// would bring back what the erased dots had superseded.
+    pub fn has_open_proposal(&self) -> bool {
+        self.register().is_some_and(|register| register.open.is_some())
     }
 
     /// The context must cover the dot.
@@ -110,9 +127,9 @@ impl SiblingSet {
         !self.counts.is_empty() || self.siblings.values().any(Sibling::is_part)
     }
 
-    /// Whether nothing was ever written here. A set of tombstones is not empty.
+    /// Whether nothing was ever written or proposed here. A set of tombstones is not empty.
     pub fn is_empty(&self) -> bool {
-        self.context.is_empty()
+        self.context.is_empty() && self.register.is_none()
     }
 
     /// The siblings that a read at `now_ms` (Unix milliseconds) shows.
@@ -145,6 +162,10 @@ impl SiblingSet {
             return newer;
         }
         let mut changed = self.merge_counts(other);
+        if other.register > self.register {
+            self.register.clone_from(&other.register);
+            changed = true;
+        }
         self.siblings.retain(|dot| {
             let keep = !other.context.covers(dot) || other.siblings.contains_key(dot);
             changed |= !keep;

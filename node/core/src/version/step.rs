@@ -66,12 +66,38 @@ pub enum What {
     Remove(Kind, Vec<Bytes>),
     /// Takes away so many members of a set, chosen by a number that was drawn for it.
     Pop(u64, u64),
+    /// Shows a fingerprint of the key's state. This step and those below exist only in atomic operations, whose
+    /// coordinator takes them.
+    Watch,
+    /// Ends the request, with nothing done, unless the key still has this fingerprint.
+    Unchanged(Bytes),
+    /// Runs a script, and shows its encoded reply.
+    Script(Box<Script>),
+}
+
+/// A Lua script on one key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Script {
+    pub source: Bytes,
+    /// How often the key stands in `KEYS`.
+    pub keys: u32,
+    /// `ARGV`.
+    pub args: Vec<Bytes>,
+    /// Whether its commands may change the key.
+    pub may_write: bool,
+    /// For `math.random`.
+    pub seed: u64,
 }
 
 impl What {
     /// Whether it changes nothing.
     pub fn looks(&self) -> bool {
         matches!(self, Self::Look | Self::Parts(..))
+    }
+
+    /// Whether it has no meaning unless it is atomic.
+    pub fn is_only_atomic(&self) -> bool {
+        matches!(self, Self::Watch | Self::Unchanged(_) | Self::Script(_))
     }
 }
 
@@ -84,6 +110,20 @@ pub struct Step {
     pub only: Only,
     /// Whether the value of before is wanted, and not only its length.
     pub shows: bool,
+}
+
+impl Step {
+    /// Whether what it writes, or whether it writes, depends on what the key holds in a way that no merge can preserve.
+    pub fn is_conditional(&self) -> bool {
+        match self.what {
+            What::Look | What::Parts(..) => false,
+            What::Add(..) | What::Fields(_) | What::Members(_) | What::Remove(..) => false,
+            What::Set(_, until) => self.only != Only::Always || self.shows || until == Until::Kept,
+            What::Delete | What::Live(_) => self.shows,
+            What::Write(..) | What::AddFraction(..) | What::NewField(..) | What::Pop(..) => true,
+            What::Watch | What::Unchanged(_) | What::Script(_) => true,
+        }
+    }
 }
 
 /// Why a step was not taken.

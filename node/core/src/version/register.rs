@@ -1,0 +1,123 @@
+//! The Paxos state of a key ([`crate::atomic`]). It is a part of the key's set, so that read repair, anti-entropy and moves
+//! carry it, and reclaim erases it with the key's tombstone.
+//!
+//! ```text
+//! register = ballot dot count ballot* open(1) [length set]
+//! ballot   = version round proposer(8, big-endian)
+//! ```
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::codec::{CodecError, Reader, put_dot, put_number};
+use super::dot::Dot;
+
+/// Most receipts of a register.
+pub const RECEIPTS_MAX: usize = 8;
+/// Fewest bytes of a ballot.
+const BALLOT_MIN_BYTES: usize = 10;
+
+/// Names and orders the attempts to change a key.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+pub struct Ballot {
+    /// Of the partition's entry. It leads, so that the fence of a move does the work of the promises that stay behind.
+    pub version: u64,
+    /// A Lamport counter.
+    pub round: u64,
+    /// Drawn at random at each start of the proposing node.
+    pub proposer: u64,
+}
+
+/// See the module.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Register {
+    /// The highest that was accepted.
+    pub ballot: Ballot,
+    /// Of the last atomic write; count 0 before the first. Later ones count on from it, also after its row was pruned.
+    pub last: Dot,
+    /// For each recent proposer, the attempt whose commands were last included. Lowest first.
+    pub receipts: Vec<Ballot>,
+    /// The encoded set that was proposed, until it is committed. No read shows it.
+    pub open: Option<Bytes>,
+}
+
+/// A merge keeps the greater: that of the higher ballot, and a committed one before an open one.
+impl Ord for Register {
+    fn cmp(&self, other: &Self) -> Ordering {
+        fn rank(register: &Register) -> impl Ord {
+            let Register { ballot, last, receipts, open } = register;
+            (ballot, open.is_none(), last, receipts, open)
+        }
+        rank(self).cmp(&rank(other))
+    }
+}
+
+impl PartialOrd for Register {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Register {
+    /// Roughly the bytes it takes when encoded.
+    pub(super) fn weight(&self) -> usize {
+        64 + 16 * self.receipts.len() + self.open.as_ref().map_or(0, Bytes::len)
+    }
+
+    pub(super) fn encode_into(&self, out: &mut Vec<u8>) {
+        put_ballot(out, &self.ballot);
+        put_dot(out, &self.last);
+        put_number(out, self.receipts.len() as u64);
+        self.receipts.iter().for_each(|receipt| put_ballot(out, receipt));
+        out.push(self.open.is_some().into());
+        if let Some(set) = &self.open {
+            put_number(out, set.len() as u64);
+            out.extend_from_slice(set);
+        }
+    }
+
+    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
+        let (ballot, last) = (reader.ballot()?, reader.dot()?);
+        let receipts = (0..reader.count("receipts", BALLOT_MIN_BYTES)?).map(|_| reader.ballot());
+        let receipts: Vec<Ballot> = receipts.collect::<Result<_, _>>()?;
+        if receipts.len() > RECEIPTS_MAX || !receipts.is_sorted_by(|a, b| a < b) {
+            return Err(CodecError::NotCanonical("a register's receipts are invalid"));
+        }
+        let open = match reader.byte("a register")? {
+            0 => None,
+            1 => Some(reader.value("a proposal")?),
+            _ => return Err(CodecError::NotCanonical("a register has unknown flags")),
+        };
+        Ok(Self { ballot, last, receipts, open })
+    }
+
+    /// Passes over a register without copying its proposal. Returns its ballot.
+    pub(super) fn skip(reader: &mut Reader<'_>) -> Result<Ballot, CodecError> {
+        let (ballot, _) = (reader.ballot()?, reader.dot()?);
+        for _ in 0..reader.count("receipts", BALLOT_MIN_BYTES)? {
+            reader.ballot()?;
+        }
+        if reader.byte("a register")? != 0 {
+            let length = reader.count("a proposal", 1)?;
+            reader.take(length, "a proposal")?;
+        }
+        Ok(ballot)
+    }
+}
+
+fn put_ballot(out: &mut Vec<u8>, ballot: &Ballot) {
+    put_number(out, ballot.version);
+    put_number(out, ballot.round);
+    out.extend_from_slice(&ballot.proposer.to_be_bytes());
+}
+
+impl Reader<'_> {
+    fn ballot(&mut self) -> Result<Ballot, CodecError> {
+        let (version, round) = (self.number("a ballot")?, self.number("a ballot")?);
+        Ok(Ballot { version, round, proposer: self.fixed("a ballot")? })
+    }
+}
