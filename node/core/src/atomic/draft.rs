@@ -128,13 +128,20 @@ impl Draft {
         let mut key = Key::atomic(&self.set, self.terms.now_ms);
         let out = commands(&mut key);
         if let Some(change) = key.change(&self.set) {
-            self.write(change.covers, change.leaves);
+            self.put(change.covers, change.leaves);
         }
         out
     }
 
     /// Writes `leaves` in the place of what `covers` names. Returns the dot of the last.
-    pub fn write(&mut self, mut covers: Context, mut leaves: Vec<Leaf>) -> Dot {
+    pub fn write(&mut self, covers: Context, leaves: Vec<Leaf>) -> Dot {
+        let dot = self.put(covers, leaves);
+        // Its TTL may be over already, and the next command of the batch would find it gone.
+        self.expire();
+        dot
+    }
+
+    fn put(&mut self, mut covers: Context, mut leaves: Vec<Leaf>) -> Dot {
         let (stamp, actor) = self.rank();
         // Those that keep an older timestamp must not outrank the others.
         leaves.sort_by_key(|leaf| leaf.stamp.is_none());
@@ -179,7 +186,7 @@ impl Draft {
         let now_ms = self.terms.now_ms;
         if !self.terms.keeps_siblings {
             if let Some(change) = Key::expiry(&self.set, now_ms) {
-                self.write(change.covers, change.leaves);
+                self.put(change.covers, change.leaves);
             }
             return;
         }
@@ -187,7 +194,7 @@ impl Draft {
         if dead().any(|(_, sibling)| sibling.expires_ms.is_some()) {
             let mut covers = Context::new();
             dead().for_each(|(dot, _)| covers.insert(*dot));
-            self.write(
+            self.put(
                 covers,
                 vec![Leaf { payload: Payload::Tombstone, ends_ms: None, stamp: None }],
             );

@@ -23,6 +23,8 @@
 
 mod draft;
 mod promises;
+#[cfg(test)]
+mod tests;
 
 pub use draft::{Draft, Proposal, Receipt, Terms, WINDOW_MAX_MS};
 pub use promises::{Promises, Rejected};

@@ -368,10 +368,28 @@ impl Key {
             // Nothing that could be counted would be left.
             (0, None) => self.rewrite(field, sum.clone())?,
             (0, Some(_)) => {}
-            _ if self.atomic => self.rewrite(field, sum.clone())?,
+            _ if self.atomic => self.add_to_text(field, by, &sum)?,
             _ => self.counter(field)?.add(by),
         }
         Ok(sum)
+    }
+
+    /// Leaves plain increments beside the new text. As a part of it they would be lost to a concurrent SET or DEL that came
+    /// before them, or outlive one that has read them.
+    fn add_to_text(&mut self, field: Option<&Bytes>, by: i64, sum: &Bytes) -> Result<(), Wrong> {
+        let cell = field.map_or(Some(&self.text), |name| self.parts.get(name));
+        let apart = cell.and_then(|cell| {
+            let text = cell.text.as_ref().map_or(Some(0), |text| integer(text))?;
+            Some((cell.sum?, text.checked_add(by)?))
+        });
+        let Some((increments, text)) = apart else { return self.rewrite(field, sum.clone()) };
+        self.rewrite(field, text.to_string().into())?;
+        let cell = match field {
+            None => &mut self.text,
+            Some(name) => self.parts.entry(name.clone()).or_default(),
+        };
+        cell.sum = Some(increments);
+        Ok(())
     }
 
     fn add_fraction(&mut self, field: Option<&Bytes>, by: &Bytes) -> Result<Bytes, Wrong> {

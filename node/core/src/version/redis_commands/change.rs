@@ -46,7 +46,7 @@ impl Key {
         let (covers, leaves) = match whole {
             Whole::Nothing if !life && !counts && names.is_empty() => return None,
             Whole::Nothing => self.in_parts(read),
-            _ => (read.context().clone(), self.as_a_whole(read, above)),
+            _ => (self.all_of(read), self.as_a_whole(read, above)),
         };
         let parts = self.parts.iter().map(|(name, cell)| (Some(name), cell));
         let counts = [(None, &self.text)].into_iter().chain(parts).flat_map(|(field, cell)| {
@@ -54,6 +54,23 @@ impl Key {
             cell.increments().map(move |(down, amount)| (counter(down), amount))
         });
         Some(Change { covers, counts: counts.collect(), leaves, above })
+    }
+
+    /// Whether the increments that were read stay beside a new text ([`Self::add_to_text`]).
+    fn keeps(&self, of: &Counter) -> bool {
+        let cell = of.field.as_ref().map_or(Some(&self.text), |name| self.parts.get(name));
+        self.atomic && cell.is_some_and(|cell| cell.sum.is_some())
+    }
+
+    /// What a write of the whole key replaces.
+    fn all_of(&self, read: &SiblingSet) -> Context {
+        if !read.counts().runs().any(|run| self.keeps(run.of)) {
+            return read.context().clone();
+        }
+        let mut covers: Context = read.siblings().keys().copied().collect();
+        let replaced = read.counts().runs().filter(|run| !self.keeps(run.of));
+        replaced.for_each(|run| covers.insert_run(run.first, run.last));
+        covers
     }
 
     /// What is written over all that was read.
@@ -114,7 +131,7 @@ impl Key {
         }
         for run in read.counts().runs() {
             let replaced = run.of.field.as_ref().is_some_and(|name| names.contains(name));
-            if replaced || sight.counts_nothing(run.of) {
+            if replaced && !self.keeps(run.of) || sight.counts_nothing(run.of) {
                 covers.insert_run(run.first, run.last);
             }
         }

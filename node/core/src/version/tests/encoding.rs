@@ -44,7 +44,7 @@ fn any_record() -> impl Strategy<Value = Record> {
 }
 
 /// Either the bytes are refused, or they are exactly what would be written for what was read.
-fn refused_or_canonical(bytes: &[u8]) {
+pub(super) fn refused_or_canonical(bytes: &[u8]) {
     if let Ok(record) = Record::decode(bytes) {
         assert_eq!(record.encode(), bytes);
     }

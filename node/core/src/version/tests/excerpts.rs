@@ -9,7 +9,7 @@ fn name(number: u64) -> Bytes {
 }
 
 /// Mostly the fields of a hash, by three actors and with holes, beside anything else.
-fn any_hash() -> impl Strategy<Value = SiblingSet> {
+pub(super) fn any_hash() -> impl Strategy<Value = SiblingSet> {
     let dots = prop::collection::vec((2..5u64, 1..12u64, 0..5), 0..20);
     (dots, prop::option::of(any_parts())).prop_map(|(dots, other)| {
         let mut set = other.unwrap_or_default();

@@ -50,8 +50,8 @@ proptest! {
 #[test]
 fn the_envelope_is_frozen_and_canonical() {
     assert_eq!(SiblingSet::new().in_incarnation(300).encode(), [4, 1, 0xac, 2, 1, 0, 0, 0]);
-    for bad in [&[4, 1, 0, 1, 0, 0, 0][..], &[4, 3, 7, 1, 0, 0, 0], &[4, 1, 7, 4, 1, 7, 1, 0, 0, 0]]
-    {
+    let (empty, unknown) = ([4, 0, 1, 0, 0, 0], [4, 5, 7, 1, 0, 0, 0]);
+    for bad in [&[4, 1, 0, 1, 0, 0, 0][..], &empty, &unknown, &[4, 1, 7, 4, 1, 7, 1, 0, 0, 0]] {
         assert!(matches!(SiblingSet::decode(bad), Err(CodecError::NotCanonical(_))), "{bad:?}");
     }
 }

@@ -10,6 +10,7 @@ mod minting;
 mod oracle;
 mod parts;
 mod parts_histories;
+mod registers;
 mod showing;
 
 use std::collections::BTreeMap;
