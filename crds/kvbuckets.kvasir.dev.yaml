@@ -51,6 +51,15 @@ spec:
               The settings of a bucket. The operator reverts changes made by other means. Deleting the resource keeps the bucket's
               data and settings.
             properties:
+              atomic:
+                description: |-
+                  Which writes are linearizable, and so need a majority of the key's owners. If unset, the bucket keeps its setting: at first
+                  `conditional`, or `off` in a cluster that was upgraded from 0.6.
+                enum:
+                - "off"
+                - conditional
+                - all
+                type: string
               bucketName:
                 description: Name of the bucket. Defaults to the name of this resource. Immutable.
                 maxLength: 255
@@ -184,6 +193,15 @@ spec:
               settings:
                 description: The settings in effect, as a node last reported them.
                 properties:
+                  atomic:
+                    description: |-
+                      Which writes are linearizable, and so need a majority of the key's owners. If unset, the bucket keeps its setting: at first
+                      `conditional`, or `off` in a cluster that was upgraded from 0.6.
+                    enum:
+                    - "off"
+                    - conditional
+                    - all
+                    type: string
                   durability:
                     description: "When a write is synced to disk. Defaults to `group`: before it is acknowledged."
                     enum:

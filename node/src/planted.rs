@@ -46,6 +46,10 @@ pub enum Bug {
     OutliveClear,
     /// The announcement of a clear stays open when its proposer is gone.
     LeaveAnnounced,
+    /// An acceptor votes for every ballot.
+    IgnorePromises,
+    /// A batch of atomic requests is run again though an earlier attempt was chosen.
+    IgnoreReceipts,
 }
 
 /// What a test changed in this node, if anything.

@@ -11,7 +11,7 @@ use crate::background::{ReclaimMetrics, Repairs};
 use crate::backpressure::PressureStats;
 use crate::cluster::{ControlHandle, Identity};
 use crate::config::Config;
-use crate::coordinator::Metrics;
+use crate::coordinator::{Metrics, Serial};
 use crate::edge::access::Access;
 use crate::edge::http::stats::HttpStats;
 use crate::edge::redis::stats::RedisStats;
@@ -51,6 +51,8 @@ pub struct Shared {
     pub control: ControlHandle,
     /// Counters of the coordinators.
     pub coordination: Arc<Metrics>,
+    /// What they share to run the requests of a key one after the other.
+    pub serial: Arc<Serial>,
     /// Counters of the client port.
     pub http_stats: Arc<HttpStats>,
     /// Counters of the port for Redis clients.

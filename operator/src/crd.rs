@@ -32,7 +32,8 @@ use serde::{Deserialize, Serialize};
 
 pub use backup::{KVBackup, KVBackupSpec, KVBackupStatus, RunPhase};
 pub use bucket::{
-    BucketDurability, BucketMode, BucketSettings, KVBucket, KVBucketSpec, KVBucketStatus,
+    BucketAtomic, BucketDurability, BucketMode, BucketSettings, KVBucket, KVBucketSpec,
+    KVBucketStatus,
 };
 pub use destination::{Place, S3Place, VolumePlace};
 pub use objects::{ClientService, ObjectMetadata, ServiceType};

@@ -12,7 +12,7 @@ use hyper::Method;
 use kvasir_core::admin_api::routes::fill;
 use kvasir_core::admin_api::{BucketAnswer, BucketList, Cleared};
 use kvasir_core::quorum::Level;
-use kvasir_core::ring::{BucketSettings, Durability, Mode, SettingsChange};
+use kvasir_core::ring::{Atomic, BucketSettings, Durability, Mode, SettingsChange};
 use kvasir_core::usage::ClusterUsage;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -24,7 +24,8 @@ use super::failure::{Exit, Failure};
 use super::output::{self, Format};
 use super::progress::Progress;
 
-const TITLES: [&str; 8] = ["BUCKET", "R", "W", "DURABILITY", "SLOPPY", "TTL", "MODE", "SETTINGS"];
+const TITLES: [&str; 9] =
+    ["BUCKET", "R", "W", "DURABILITY", "SLOPPY", "TTL", "MODE", "ATOMIC", "SETTINGS"];
 
 /// Settings of buckets.
 #[derive(Debug, Clone, Subcommand)]
@@ -83,6 +84,7 @@ pub struct Show {
   kvasir bucket set sessions --ttl 30m --durability periodic
   kvasir bucket set accounts -w all --sloppy false
   kvasir bucket set sessions --ttl none
+  kvasir bucket set redis-0 --atomic conditional
 
 Omitted settings are unchanged. The first change declares the bucket, starting from the cluster
 defaults. A declaration cannot be removed, and its mode cannot be changed. Servers on
@@ -110,6 +112,10 @@ pub struct Set {
     /// once the bucket is declared
     #[arg(long, value_name = "MODE", value_parser = mode)]
     pub mode: Option<Mode>,
+    /// Which writes are linearizable, and so need a majority of the key's owners: off,
+    /// conditional or all
+    #[arg(long, value_name = "WRITES", value_parser = atomic)]
+    pub atomic: Option<Atomic>,
     /// Connection and output options
     #[command(flatten)]
     pub asked: Asked,
@@ -162,6 +168,10 @@ fn mode(text: &str) -> Result<Mode, String> {
     word(text, "siblings, lastWriteWins or redis")
 }
 
+fn atomic(text: &str) -> Result<Atomic, String> {
+    word(text, "off, conditional or all")
+}
+
 /// Runs one of the bucket commands.
 pub async fn run(word: &BucketWord) -> Result<Exit, Failure> {
     match word {
@@ -208,7 +218,7 @@ async fn list(arguments: &List) -> Result<Exit, Failure> {
         });
         rows.push([row(name.to_string(), settings, from), counts].concat());
     }
-    output::say(&output::table(&[&TITLES[..], &["KEYS", "SIZE"]].concat(), &[8, 9], rows))?;
+    output::say(&output::table(&[&TITLES[..], &["KEYS", "SIZE"]].concat(), &[9, 10], rows))?;
     if !usage.is_some_and(|usage| usage.complete) {
         eprintln!(
             "warning: counts are incomplete: nodes are down, still counting or older than 0.7, or there are thousands of buckets"
@@ -313,8 +323,8 @@ impl Asked {
 
 impl Set {
     fn change(&self) -> SettingsChange {
-        let Self { r, w, durability, sloppy, ttl, mode, .. } = *self;
-        SettingsChange { r, w, durability, sloppy, ttl: ttl.map(|ttl| ttl.0), mode }
+        let Self { r, w, durability, sloppy, ttl, mode, atomic, .. } = *self;
+        SettingsChange { r, w, durability, sloppy, ttl: ttl.map(|ttl| ttl.0), mode, atomic }
     }
 }
 
@@ -352,7 +362,7 @@ fn read<T: DeserializeOwned>(reply: &Reply) -> Result<T, Failure> {
 }
 
 fn row(name: String, settings: &BucketSettings, from: &str) -> Vec<String> {
-    let BucketSettings { r, w, durability, sloppy, ttl, mode } = settings;
+    let BucketSettings { r, w, durability, sloppy, ttl, mode, atomic } = settings;
     let ttl = ttl.map_or("none".to_owned(), |seconds| {
         let whole = |unit: u64| seconds >= unit && seconds.is_multiple_of(unit);
         match seconds {
@@ -364,8 +374,9 @@ fn row(name: String, settings: &BucketSettings, from: &str) -> Vec<String> {
     let spelt = |value: serde_json::Value| value.as_str().unwrap_or_default().to_owned();
     let durability = spelt(serde_json::to_value(durability).unwrap_or_default());
     let mode = spelt(serde_json::to_value(mode).unwrap_or_default());
+    let atomic = spelt(serde_json::to_value(atomic).unwrap_or_default());
     let (r, w, sloppy) = (r.to_string(), w.to_string(), sloppy.to_string());
-    vec![name, r, w, durability, sloppy, ttl, mode, from.to_owned()]
+    vec![name, r, w, durability, sloppy, ttl, mode, atomic, from.to_owned()]
 }
 
 #[cfg(test)]
@@ -400,6 +411,9 @@ mod tests {
             ["none", "59s", "2m", "2h"]
         );
         let row = row("b".to_owned(), &life(None), "defaults");
-        assert_eq!(row, ["b", "quorum", "quorum", "group", "true", "none", "siblings", "defaults"]);
+        assert_eq!(
+            row,
+            ["b", "quorum", "quorum", "group", "true", "none", "siblings", "off", "defaults"]
+        );
     }
 }

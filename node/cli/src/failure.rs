@@ -30,6 +30,8 @@ pub enum Exit {
     Unavailable,
     /// The key holds several values that the caller has to resolve.
     Siblings,
+    /// The condition of a write does not hold.
+    ConditionFailed,
 }
 
 impl Exit {
@@ -42,6 +44,7 @@ impl Exit {
             Self::NotFound => 3,
             Self::Unavailable => 4,
             Self::Siblings => 5,
+            Self::ConditionFailed => 6,
         }
     }
 }
@@ -83,6 +86,7 @@ impl Failure {
     pub fn answered(server: &str, status: u16, body: &[u8]) -> Self {
         let exit = |not_found| match status {
             404 => not_found,
+            412 => Exit::ConditionFailed,
             429 | 503 | 504 => Exit::Unavailable,
             _ => Exit::Error,
         };
@@ -118,6 +122,9 @@ impl Failure {
         let next = token.or(problem.hint).unwrap_or_else(|| match exit {
             Exit::Unavailable => {
                 "`kvasir status` shows which nodes are down; then try again".into()
+            }
+            Exit::ConditionFailed => {
+                "read the current ETag with `kvasir get BUCKET KEY -o json`".into()
             }
             Exit::NotFound => "check bucket and key with `kvasir where BUCKET KEY`".into(),
             _ => "see `kvasir help` for usage".into(),

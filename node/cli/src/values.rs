@@ -59,6 +59,42 @@ pub struct Write {
     pub durability: Option<String>,
 }
 
+/// Conditions of writes.
+#[derive(Debug, Clone, Default, Args)]
+pub struct Conditions {
+    /// Write only if the key has this ETag, as `get -o json` shows it; `*`: if it exists
+    #[arg(long, value_name = "ETAG|*", value_parser = etag)]
+    pub if_match: Option<String>,
+    /// Write only if the key does not have this ETag; `*`: if it does not exist
+    #[arg(long, value_name = "ETAG|*", value_parser = etag)]
+    pub if_none_match: Option<String>,
+}
+
+/// As a header has it. A shell may have removed the quotes.
+fn etag(text: &str) -> Result<String, String> {
+    match text.trim().trim_matches('"') {
+        "*" => Ok("*".to_owned()),
+        tag if !tag.is_empty()
+            && tag.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') =>
+        {
+            Ok(format!("\"{tag}\""))
+        }
+        _ => Err("expected `*`, or the etag of `kvasir get -o json`".to_owned()),
+    }
+}
+
+impl Conditions {
+    fn headers(&self) -> Vec<(&'static str, String)> {
+        let both = [("if-match", &self.if_match), ("if-none-match", &self.if_none_match)];
+        both.into_iter().filter_map(|(name, tag)| Some((name, tag.clone()?))).collect()
+    }
+
+    /// A second attempt would fail on what the first one wrote.
+    fn repeat(&self, otherwise: Repeat) -> Repeat {
+        if self.headers().is_empty() { otherwise } else { Repeat::UnlessSent }
+    }
+}
+
 /// Arguments of `kvasir put`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Examples:
@@ -66,10 +102,14 @@ pub struct Write {
   kvasir put default photo - --content-type image/png < photo.png
   CONTEXT=$(kvasir put default cart/42 milk)
   kvasir put default cart/42 milk,eggs --context \"$CONTEXT\"
+  kvasir put default leader node-7 --if-none-match '*' --ttl 30s
 
 Prints the causal context of the write. Without --context the write is blind: existing values
 remain as siblings, and the next get returns all of them. A put may be sent twice if a server
-does not respond; equal values are returned as one.")]
+does not respond; equal values are returned as one.
+
+With a condition the write is a compare-and-set. It is never sent twice, and exits with 6 if the
+condition does not hold. `-o json` shows the new ETag.")]
 pub struct Put {
     /// Bucket and key
     #[command(flatten)]
@@ -80,6 +120,9 @@ pub struct Put {
     /// Causal context, consistency level and durability
     #[command(flatten)]
     pub write: Write,
+    /// Compare-and-set
+    #[command(flatten)]
+    pub conditions: Conditions,
     /// Time to live, such as 30s, 5m or 1h [default: the bucket's setting]
     #[arg(long, value_name = "DURATION", value_parser = super::duration)]
     pub ttl: Option<Duration>,
@@ -117,10 +160,11 @@ pub struct Get {
 #[command(after_help = "Examples:
   kvasir del default cart/42
   kvasir del default cart/42 --context @context
+  kvasir del default leader --if-match 5b1f0c9a7e3d2841
 
 With --context, only the values that the causal context covers are deleted; concurrent writes
 survive. Without it, the node first reads at quorum and deletes what it finds. Deleting a
-missing key succeeds.")]
+missing key succeeds. Exits with 6 if a condition does not hold.")]
 pub struct Del {
     /// Bucket and key
     #[command(flatten)]
@@ -128,6 +172,9 @@ pub struct Del {
     /// Causal context, consistency level and durability
     #[command(flatten)]
     pub write: Write,
+    /// Compare-and-set
+    #[command(flatten)]
+    pub conditions: Conditions,
 }
 
 /// Stores a value.
@@ -139,8 +186,10 @@ pub async fn put(arguments: &Put) -> Result<Exit, Failure> {
     query.add("ttl", arguments.ttl.map(|ttl| format!("{}ms", ttl.as_millis())));
     let mut headers = arguments.write.headers()?;
     headers.extend(arguments.content_type.clone().map(|kind| ("content-type", kind)));
-    let target = query.target(&arguments.key);
-    let ask = Ask { method: Method::PUT, target, headers, body: value, repeat: Repeat::Always };
+    headers.extend(arguments.conditions.headers());
+    let (target, repeat) =
+        (query.target(&arguments.key), arguments.conditions.repeat(Repeat::Always));
+    let ask = Ask { method: Method::PUT, target, headers, body: value, repeat };
     written(&arguments.key, client.ask(&ask).await?)
 }
 
@@ -149,10 +198,11 @@ pub async fn del(arguments: &Del) -> Result<Exit, Failure> {
     let client = arguments.key.target.client(arguments.key.timeout, false)?;
     let mut query = arguments.key.query(client.attempt());
     query.add_write(&arguments.write);
-    let headers = arguments.write.headers()?;
+    let mut headers = arguments.write.headers()?;
     // Without a token a second try would delete what others wrote after the first.
     let repeat = if headers.is_empty() { Repeat::UnlessSent } else { Repeat::Always };
-    let target = query.target(&arguments.key);
+    headers.extend(arguments.conditions.headers());
+    let (target, repeat) = (query.target(&arguments.key), arguments.conditions.repeat(repeat));
     let ask = Ask { method: Method::DELETE, target, headers, body: Bytes::new(), repeat };
     written(&arguments.key, client.ask(&ask).await?)
 }
@@ -235,6 +285,7 @@ fn written(key: &Key, reply: Reply) -> Result<Exit, Failure> {
             "key": key.key,
             "context": token,
             "acks": reply.header(ACKS),
+            "etag": reply.header(ETAG.as_str()),
             "server": reply.server,
             "retries": reply.retries,
         }))?,
@@ -394,6 +445,15 @@ mod tests {
         assert_eq!(write(&context).headers().unwrap(), [(CONTEXT, "from-file".to_owned())]);
         assert_eq!(write("@/does/not/exist").headers().unwrap_err().exit, Exit::Usage);
         assert_eq!(write(" ").headers().unwrap_err().exit, Exit::Usage);
+    }
+
+    #[test]
+    fn an_etag_may_have_lost_its_quotes() {
+        assert_eq!(
+            ["5b", "\"5b\"", "*"].map(|text| etag(text).unwrap()),
+            ["\"5b\"", "\"5b\"", "*"]
+        );
+        assert!(["", "a b", "a\",\"b"].into_iter().all(|text| etag(text).is_err()));
     }
 
     #[test]

@@ -13,9 +13,7 @@
 use std::rc::Rc;
 
 use kvasir_core::ring::buckets::{Declared, declare};
-use kvasir_core::ring::{
-    BucketName, BucketRefused, Document, Mode, RestoreLock, Sealed, SettingsChange, restore,
-};
+use kvasir_core::ring::{BucketName, Document, Mode, RestoreLock, Sealed, SettingsChange, restore};
 use tokio::sync::mpsc;
 
 use super::control::Control;
@@ -31,7 +29,7 @@ pub(super) async fn run(control: Rc<Control>, mut queue: mpsc::Receiver<Asked>) 
     while let Some(Asked { change, reply }) = queue.recv().await {
         let outcome = match &change {
             BucketChange::Settings(bucket, change) => {
-                carry_out(&control, |newest| Ok(plan_settings(newest, bucket, change)?)).await
+                carry_out(&control, |newest| plan_settings(&control, newest, bucket, change)).await
             }
             BucketChange::Restore(id, lock) => {
                 carry_out(&control, |newest| plan_restore(&control, newest, *id, lock.as_ref()))
@@ -83,12 +81,18 @@ async fn carry_out(
 }
 
 fn plan_settings(
+    control: &Control,
     newest: &Document,
     bucket: &BucketName,
     change: &SettingsChange,
-) -> Result<Declared, BucketRefused> {
+) -> Result<Declared, ChangeError> {
+    if change.atomic.is_some_and(|atomic| !atomic.is_off())
+        && newest.settings(bucket.as_bytes()).atomic.is_off()
+    {
+        all_upgraded(control, newest, "the setting `atomic`")?;
+    }
     let mode = change.mode.or(first_mode(newest, bucket));
-    declare(newest, bucket, &SettingsChange { mode, ..change.clone() })
+    Ok(declare(newest, bucket, &SettingsChange { mode, ..change.clone() })?)
 }
 
 fn plan_restore(
@@ -101,15 +105,23 @@ fn plan_restore(
     if restores == newest.restores {
         return Ok(Declared::InForce);
     }
-    // A member that nobody has heard of is down, and must not prevent a restore.
+    if newest.restores.is_empty() {
+        all_upgraded(control, newest, "a restore")?;
+    }
+    Ok(Declared::Child(Box::new(Document { restores, ..newest.child() })))
+}
+
+/// Refuses a feature whose documents a member could not read. One that nobody has heard of is down, and prevents nothing.
+fn all_upgraded(
+    control: &Control,
+    newest: &Document,
+    feature: &'static str,
+) -> Result<(), ChangeError> {
     let mut heard = control.gossip.borrow().members(control.now_ms()).into_iter();
     let old = heard.find(|member| {
         newest.members.contains_key(&member.id) && !restore::is_supported_by(&member.version)
     });
-    match old.filter(|_| newest.restores.is_empty()) {
-        Some(member) => Err(ChangeError::OldMember(member.id, member.version)),
-        None => Ok(Declared::Child(Box::new(Document { restores, ..newest.child() }))),
-    }
+    old.map_or(Ok(()), |member| Err(ChangeError::OldMember(member.id, member.version, feature)))
 }
 
 /// The mode of a bucket that is a Redis database and has no entry yet: whoever gives it other settings before its first

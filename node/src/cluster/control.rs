@@ -69,6 +69,8 @@ pub struct Control {
     pub unfit: RefCell<Option<Unfit>>,
     /// The node has not heard yet what the others remember of it, and has not waited long enough.
     pub starting: Cell<bool>,
+    /// See [`crate::replica::View::confirmed`].
+    pub confirmed: Cell<bool>,
     /// Whether gossip has told where the members are.
     pub gathering: Gathering,
     /// Which data of this node must not be used: that of a volume that was put back, say.

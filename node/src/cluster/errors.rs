@@ -41,8 +41,8 @@ pub enum ChangeError {
     #[error(transparent)]
     Restore(#[from] RestoreRefused),
     /// A member could not read the document any more. A retry helps once it is upgraded.
-    #[error("node {0} runs version {1}; a restore needs 0.7 or newer on every node")]
-    OldMember(NodeId, String),
+    #[error("node {0} runs version {1}; {2} needs 0.7 or newer on every node")]
+    OldMember(NodeId, String, &'static str),
     /// The ballot did not bring it in; the variant says whether it still may be.
     #[error(transparent)]
     Propose(#[from] ProposeError),

@@ -60,5 +60,6 @@ pub(super) fn publish(control: &Control) {
         above,
         closed: control.closed.borrow().clone(),
         generation: control.replica.generation().now(),
+        confirmed: control.confirmed.get(),
     });
 }

@@ -19,7 +19,7 @@ const PUT_BACK: &str = "the volume was rolled back to an older state, so acknowl
 
 const BEAT: Duration = Duration::from_secs(1);
 
-/// While starting, the others are asked this often.
+/// Until the mark is confirmed, the others are asked this often.
 const EAGER: Duration = Duration::from_millis(200);
 /// How long a starting node waits for the others before it serves what it has.
 const START_PATIENCE_MS: u64 = 2_000;
@@ -52,17 +52,23 @@ pub(super) async fn run(control: Rc<Control>) {
                 ballots::recover(&control).await;
             }
         }
-        let heard = !matches!(
-            control.acceptor.lock().await.readiness(),
-            Readiness::Unheard(_) | Readiness::Recovering
-        );
+        let readiness = control.acceptor.lock().await.readiness();
+        if readiness == Readiness::Ready && !control.confirmed.replace(true) {
+            publish(&control);
+        }
+        let heard = !matches!(readiness, Readiness::Unheard(_) | Readiness::Recovering);
         if control.starting.get() && (heard || control.now_ms() >= START_PATIENCE_MS) {
             control.starting.set(false);
             publish(&control);
             // Whether the others left this node behind is looked at before anybody asks it much.
             control.enforced.notify_one();
         }
-        tokio::time::sleep(if control.starting.get() { EAGER } else { BEAT }).await;
+        tokio::time::sleep(if control.starting.get() || !control.confirmed.get() {
+            EAGER
+        } else {
+            BEAT
+        })
+        .await;
     }
 }
 

@@ -39,6 +39,23 @@ pub enum RequestError {
         /// Whether the write may be stored somewhere and show up later. False for reads.
         may_be_stored: bool,
     },
+    /// An atomic operation got no majority. A retry helps once nodes are back.
+    #[error(
+        "an atomic operation needs {required} of the key's owners, but {acks} responded. try: kvasir status"
+    )]
+    NoMajority {
+        acks: u32,
+        required: u32,
+        /// Whether it was proposed, and so may yet take effect.
+        may_be_stored: bool,
+    },
+    /// `If-Match` or `If-None-Match` of an atomic write does not hold.
+    #[error("{reason}")]
+    ConditionFailed {
+        reason: String,
+        /// Covers what the key holds.
+        token: Option<String>,
+    },
     /// Refused early because too much is in flight. A retry after the pause helps.
     #[error("too many requests in flight")]
     Overloaded {
@@ -161,6 +178,7 @@ impl RequestError {
         match self {
             Self::QuorumNotReached { may_be_stored, .. }
             | Self::Deadline { may_be_stored, .. }
+            | Self::NoMajority { may_be_stored, .. }
             | Self::DiskFull { may_be_stored }
             | Self::HoldsParts { may_be_stored }
             | Self::DiskFailed { may_be_stored, .. } => *may_be_stored,
@@ -206,6 +224,23 @@ impl RequestError {
                 short: Vec::new(),
                 may_be_stored: true,
             },
+        }
+    }
+
+    /// What a failure in any phase means for an atomic operation. Only one that was `proposed` may be stored.
+    #[must_use]
+    pub(super) fn of_atomic(self, proposed: bool) -> Self {
+        let may_be_stored = proposed;
+        match self {
+            Self::QuorumNotReached { acks, required, .. } => {
+                Self::NoMajority { acks, required, may_be_stored }
+            }
+            Self::Deadline { acks, required, short, .. } => {
+                Self::Deadline { acks, required, short, may_be_stored }
+            }
+            Self::DiskFull { .. } => Self::DiskFull { may_be_stored },
+            other if proposed => other.after(1),
+            other => other,
         }
     }
 

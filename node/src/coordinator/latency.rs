@@ -2,7 +2,7 @@
 //! (`kvasir_core::quorum::hedging`).
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kvasir_core::id::NodeId;
@@ -25,13 +25,15 @@ pub struct Latencies {
     /// Of replicated and of forwarded writes.
     writes: RefCell<Speeds>,
     pub(super) hedges: RefCell<Budget>,
+    /// Peers whose reply about a lease is overdue, and since when.
+    silent: RefCell<BTreeMap<NodeId, Instant>>,
     started: Instant,
 }
 
 impl Default for Latencies {
     fn default() -> Self {
-        let (reads, writes, hedges) = Default::default();
-        Self { reads, writes, hedges, started: Instant::now() }
+        let (reads, writes, hedges, silent) = Default::default();
+        Self { reads, writes, hedges, silent, started: Instant::now() }
     }
 }
 
@@ -83,6 +85,19 @@ impl Latencies {
     pub(super) fn hedge_delay(&self, node: NodeId) -> Duration {
         let usual = self.reads.borrow().patience_us([node]);
         usual.map_or(SLOW, |us| Duration::from_micros(us).clamp(HEDGE_DELAY_MIN, SLOW))
+    }
+
+    pub(super) fn silent_since(&self, node: NodeId) -> Option<Instant> {
+        self.silent.borrow().get(&node).copied()
+    }
+
+    /// A reply was due at `since`. The silence ends when a request to the node does, be it by its deadline.
+    pub(super) fn record_silence(&self, node: NodeId, since: Instant) {
+        self.silent.borrow_mut().entry(node).or_insert(since);
+    }
+
+    pub(super) fn end_silence(&self, node: NodeId) {
+        self.silent.borrow_mut().remove(&node);
     }
 
     /// Forgets former members.

@@ -24,6 +24,24 @@ pub struct Metrics {
     /// Times that owners in another data center were sent a write from here, or through another of them,
     /// because the first failed, was slow or did not speak for them.
     pub relays_given_up: AtomicU64,
+    /// Atomic requests that were decided, failed conditions included.
+    pub atomic_answered: AtomicU64,
+    /// Those that failed before they were proposed.
+    pub atomic_refused: AtomicU64,
+    /// Those that failed afterwards.
+    pub atomic_unknown: AtomicU64,
+    /// Rounds of Paxos begun, each for a batch of requests.
+    pub atomic_rounds: AtomicU64,
+    /// Those that a higher ballot ended.
+    pub atomic_preempted: AtomicU64,
+    /// Those that changed nothing and ended after the prepare.
+    pub atomic_shortcuts: AtomicU64,
+    /// Batches that waited for the lease of their key.
+    pub lease_waits: AtomicU64,
+    /// Times that an owner did not grant a lease in time.
+    pub lease_fallbacks: AtomicU64,
+    /// Runs of scripts that exceeded a limit or touched another key.
+    pub scripts_aborted: AtomicU64,
 }
 
 impl Metrics {

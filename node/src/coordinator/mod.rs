@@ -5,6 +5,8 @@
 //! | layer | files |
 //! | --- | --- |
 //! | choose the coordinator | `route`, `keys` (several at once), `forward` |
+//! | one batch per key at a time | `serial` with `queue`, `lease` and `lease_table` |
+//! | atomic operations | `paxos`, `vote`, `atomic` |
 //! | turn a request into operations | `put`, `delete`, `update`, `overwrite` |
 //! | operations | `read` with `quorum_read`, `fetch` and `read_repair`; `write` with `replicate` and `relay` |
 //! | count responses, hedge, fall back | `quorum`, `fallback`, `latency` |
@@ -15,12 +17,14 @@
 //! batches them with those of all other keys. Another kind of operation needs just these two things.
 //!
 //! `list` walks the ring partition by partition (`scan`), and `state` tells whether a part of it has changed. `survey`
-//! asks all members for their counts.
+//! asks all members for their counts, or for a script.
 //!
 //! Invariants: a write that fails before it has a dot is *not applied*; after that, any failure is *unknown*. A quorum read
 //! returns only what a quorum holds.
 
+mod atomic;
 pub mod batch;
+mod conditions;
 mod delete;
 pub mod error;
 mod fallback;
@@ -30,13 +34,17 @@ mod full_disks;
 mod inbox;
 mod keys;
 mod latency;
+mod lease;
+mod lease_table;
 mod list;
 mod metrics;
 mod outbox;
 mod overwrite;
+mod paxos;
 mod placement;
 mod plan;
 mod put;
+mod queue;
 mod quorum;
 mod quorum_read;
 mod read;
@@ -47,9 +55,12 @@ pub mod request;
 mod retried_put;
 mod route;
 mod scan;
+mod script_cache;
+mod serial;
 mod state;
 mod survey;
 mod update;
+mod vote;
 pub mod wire;
 mod witnesses;
 mod worker;
@@ -64,11 +75,15 @@ use kvasir_core::usage::{ClusterUsage, Selection};
 use kvasir_core::version::{Step, Told};
 use tokio::time::Instant;
 
+pub use conditions::{Conditions, Tags, Verdict};
 pub use error::RequestError;
 pub use metrics::Metrics;
 pub use request::*;
+pub use script_cache::ScriptCache;
 pub use survey::survey;
-pub use worker::Worker;
+pub use worker::{Serial, Worker};
+
+pub use crate::peer::ScriptRequest;
 
 impl Coordinator for Worker {
     fn get(&self, request: GetRequest) -> LocalBoxFuture<'_, Result<GetOutcome, RequestError>> {
@@ -77,7 +92,7 @@ impl Coordinator for Worker {
 
     fn put(&self, request: PutRequest) -> LocalBoxFuture<'_, Result<PutOutcome, RequestError>> {
         Box::pin(async move {
-            let request = match request.repeats {
+            let request = match request.repeats && request.conditions.is_empty() {
                 true => Box::pin(retried_put::covering(self, request)).await?,
                 false => request,
             };
@@ -132,6 +147,14 @@ impl Coordinator for Worker {
         deadline: Instant,
     ) -> LocalBoxFuture<'a, Option<Vec<NodeId>>> {
         Box::pin(survey::fence(self, bucket, epoch, deadline))
+    }
+
+    fn ask_peers(
+        &self,
+        request: ScriptRequest,
+        deadline: Instant,
+    ) -> LocalBoxFuture<'_, Option<Bytes>> {
+        Box::pin(survey::scripts(self, request, deadline))
     }
 
     fn state(&self, part: Node, deadline: Instant) -> LocalBoxFuture<'_, Option<String>> {

@@ -92,6 +92,21 @@ impl Plan {
         Some((bucket, key, hash))
     }
 
+    /// The owners that an atomic operation needs.
+    pub(super) fn majority(&self) -> u32 {
+        self.replicas() / 2 + 1
+    }
+
+    /// The deadline of a request passed while it waited for its batch.
+    pub(super) fn expired(&self, may_be_stored: bool) -> RequestError {
+        RequestError::Deadline {
+            acks: 0,
+            required: self.majority(),
+            short: Vec::new(),
+            may_be_stored,
+        }
+    }
+
     /// Of the bucket.
     pub fn incarnation(&self) -> u64 {
         self.formed.ring.document().clears.incarnation(self.key.bucket())

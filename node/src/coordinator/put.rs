@@ -15,7 +15,11 @@ use crate::replica::local::set_of;
 use crate::replica::{Order, Writes};
 
 /// What a request writes: its value, or the hash or set that a read showed as one.
-fn writes(worker: &Worker, plan: &Plan, request: &PutRequest) -> Result<Writes, RequestError> {
+pub(super) fn writes(
+    worker: &Worker,
+    plan: &Plan,
+    request: &PutRequest,
+) -> Result<Writes, RequestError> {
     let life = request.life.or(plan.settings.ttl.map(|s| Life::Lasts(s.saturating_mul(1_000))));
     let life = life.filter(|life| *life != Life::UNLIMITED);
     let (bytes, content_type) = (request.value.clone(), request.content_type.clone());
@@ -78,5 +82,5 @@ pub(super) async fn put(
             now_ms: worker.replica.now_ms(),
         }
     });
-    Ok(PutOutcome { token: plan.token(&context)?, acks, returned })
+    Ok(PutOutcome { token: plan.token(&context)?, acks, returned, etag: None })
 }

@@ -10,10 +10,12 @@ use kvasir_core::merkle::Node;
 use kvasir_core::quorum::Level;
 pub use kvasir_core::ring::Durability;
 use kvasir_core::usage::{ClusterUsage, Selection};
-use kvasir_core::version::{Life, Shape, SiblingSet, Step, Told, View, shape};
+use kvasir_core::version::{Life, Script, Shape, SiblingSet, Step, Told, View, shape};
 use tokio::time::Instant;
 
+use super::conditions::Conditions;
 use super::error::RequestError;
+use crate::peer::ScriptRequest;
 
 /// Most keys of a page.
 pub const PAGE_KEYS_MAX: usize = 10_000;
@@ -70,6 +72,8 @@ pub struct PutRequest {
     pub return_set: bool,
     /// The same write was sent before and may be stored (`coordinator/retried_put.rs`).
     pub repeats: bool,
+    /// If there are any, the write is atomic.
+    pub conditions: Conditions,
     /// When the client stops waiting.
     pub deadline: Instant,
 }
@@ -91,6 +95,8 @@ pub struct DeleteRequest {
     pub sloppy: Option<bool>,
     /// What an acknowledgement promises; the bucket's setting where absent.
     pub durability: Option<Durability>,
+    /// If there are any, the delete is atomic.
+    pub conditions: Conditions,
     /// When the client stops waiting.
     pub deadline: Instant,
 }
@@ -121,7 +127,7 @@ pub struct KeysRequest {
     pub caller: Caller,
     /// The bucket, 1 to 255 bytes.
     pub bucket: Bytes,
-    /// Different keys of 1 to 4,096 bytes, each with what to do, in order.
+    /// Keys of 1 to 4,096 bytes, each with what to do, in order. Entries of the same key run concurrently.
     pub keys: Vec<(Bytes, Few<Step>)>,
     /// When the client stops waiting.
     pub deadline: Instant,
@@ -168,6 +174,9 @@ pub struct Acks {
 }
 
 impl Acks {
+    pub(super) const NONE: Self =
+        Self { owners: Vec::new(), standins: Vec::new(), durability: Durability::Group };
+
     /// How many nodes they are.
     pub fn count(&self) -> u32 {
         (self.owners.len() + self.standins.len()) as u32
@@ -184,6 +193,8 @@ pub struct PutOutcome {
     /// The coordinator's set after the write, if [`PutRequest::return_set`]. Its token covers all
     /// of it, because the client is about to see all of it.
     pub returned: Option<GetOutcome>,
+    /// What a read showed directly after the write, if that was atomic.
+    pub etag: Option<String>,
 }
 
 /// A delete that reached its level.
@@ -361,6 +372,21 @@ impl ListedKey {
     }
 }
 
+/// Runs the Lua scripts of atomic operations.
+pub trait Interpreter {
+    /// Runs a script on `key` at a fixed time; `take` takes the steps of its commands. Returns the encoded reply.
+    ///
+    /// # Errors
+    /// The reply of a script that was aborted, whose steps must be undone.
+    fn run(
+        &self,
+        script: &Script,
+        key: &[u8],
+        now_ms: u64,
+        take: &mut dyn FnMut(&Step) -> Told,
+    ) -> Result<Bytes, Bytes>;
+}
+
 /// The life of one client request, as the client rooms see it. Every future ends by the deadline
 /// of its request; dropping it (the client went away) leaves a write unknown, never half merged.
 pub trait Coordinator {
@@ -403,6 +429,14 @@ pub trait Coordinator {
         _epoch: u64,
         _deadline: Instant,
     ) -> LocalBoxFuture<'a, Option<Vec<NodeId>>> {
+        Box::pin(async { None })
+    }
+    /// Sends a request about scripts to the other members that are up. Returns the first source that one of them has.
+    fn ask_peers(
+        &self,
+        _request: ScriptRequest,
+        _deadline: Instant,
+    ) -> LocalBoxFuture<'_, Option<Bytes>> {
         Box::pin(async { None })
     }
     /// A text that is another one whenever something in a part of the ring is, whatever its bucket; none where too few

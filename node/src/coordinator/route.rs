@@ -3,6 +3,9 @@
 
 use std::rc::Rc;
 
+use bytes::Bytes;
+use kvasir_core::version::{Only, Step, What};
+use kvasir_storage::TableKey;
 use tokio::time::Instant;
 
 use super::error::RequestError;
@@ -10,9 +13,9 @@ use super::forward::{Forwarded, forward};
 use super::plan::Plan;
 use super::quorum_read::Read;
 use super::read::read;
-use super::request::{GetOutcome, GetRequest, KeyOutcome, KeyRequest};
+use super::request::{Caller, GetOutcome, GetRequest, KeyOutcome, KeyRequest, UpdateRequest};
 use super::worker::Worker;
-use super::{delete, put, update};
+use super::{delete, put, serial, update};
 
 /// Plans and runs a read.
 pub(super) async fn get(worker: &Worker, get: GetRequest) -> Result<GetOutcome, RequestError> {
@@ -37,7 +40,7 @@ async fn coordinate_get(
     let options = plan.read_options(get.r, get.sloppy, get.deadline);
     let Read { set, agreed } = read(worker, plan, &options).await?;
     let set = set.whole()?;
-    let token = (!set.is_empty()).then(|| plan.token(set.context())).transpose()?;
+    let token = (!set.context().is_empty()).then(|| plan.token(set.context())).transpose()?;
     let (showing, replicas, now_ms) =
         (plan.showing(), plan.replicas(), plan.now_ms(&worker.replica));
     Ok(GetOutcome { set, showing, token, agreed, replicas, now_ms })
@@ -89,19 +92,33 @@ async fn coordinate(
     plan: &Rc<Plan>,
     request: &KeyRequest,
 ) -> Result<KeyOutcome, RequestError> {
+    if let Some(kind) = serial::kind(plan, request) {
+        return Box::pin(serial::run(worker, plan, request, kind)).await;
+    }
     Ok(match request {
         KeyRequest::Get(get) => KeyOutcome::Get(Box::pin(coordinate_get(worker, plan, get)).await?),
         KeyRequest::Put(put) => KeyOutcome::Put(Box::pin(put::put(worker, plan, put)).await?),
         KeyRequest::Delete(delete) => {
             KeyOutcome::Delete(Box::pin(delete::delete(worker, plan, delete)).await?)
         }
-        KeyRequest::Update(update) => {
-            KeyOutcome::Update(Box::pin(update::update(worker, plan, update)).await?)
-        }
+        KeyRequest::Update(update) => KeyOutcome::Update(
+            Box::pin(update::update(worker, plan, &update.steps, update.deadline)).await?,
+        ),
     })
 }
 
 impl Worker {
+    /// Runs a round without commands, which decides an open proposal and deletes what has expired. A failure is only logged.
+    pub async fn empty_round(&self, key: &TableKey, deadline: Instant) {
+        let steps = [Step { what: What::Watch, only: Only::Always, shows: false }].into();
+        let (bucket, key) =
+            (Bytes::copy_from_slice(key.bucket()), Bytes::copy_from_slice(key.key()));
+        let update = UpdateRequest { caller: Caller::Nobody, bucket, key, steps, deadline };
+        if let Err(error) = request(self, &KeyRequest::Update(update)).await {
+            tracing::debug!(%error, "an empty round failed");
+        }
+    }
+
     /// Coordinates a request that another node forwarded. It is never forwarded again.
     ///
     /// # Errors

@@ -1,8 +1,9 @@
-//! Asks all members at once: for their counts, or whether they know of a clear.
+//! Asks all members at once: for their counts, whether they know of a clear, or about scripts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::check::MAX_BUCKETS;
@@ -11,12 +12,14 @@ use tokio::time::{Instant, timeout_at};
 
 use super::error::RequestError;
 use super::worker::{Worker, serves_clients};
-use crate::peer::{Peers, Reply, Request};
+use crate::peer::{Peers, Reply, Request, ScriptRequest};
 use crate::planted::Bug;
 use crate::replica::View;
 
 /// For how long members that are not needed are waited for.
 const GRACE: Duration = Duration::from_millis(200);
+/// The same about scripts. A client that is told `NOSCRIPT` loads the script again.
+const SCRIPT_PATIENCE: Duration = Duration::from_millis(500);
 
 /// The reports of the other members, under the view's document or a later one. Up to `spare` members need not respond.
 pub async fn survey(
@@ -47,6 +50,27 @@ pub async fn survey(
             Ok(None) | Err(_) => return reports,
         }
     }
+}
+
+/// See [`Coordinator::ask_peers`](super::request::Coordinator::ask_peers).
+pub(super) async fn scripts(
+    worker: &Worker,
+    request: ScriptRequest,
+    deadline: Instant,
+) -> Option<Bytes> {
+    let (view, deadline) = (worker.views.load(), deadline.min(Instant::now() + SCRIPT_PATIENCE));
+    let members =
+        view.formed.as_ref()?.ring.document().members.keys().filter(|node| **node != view.me);
+    let mut calls = FuturesUnordered::from_iter(members.filter_map(|&node| {
+        let address = view.reachable(node).filter(|_| !view.members[&node].outdated)?;
+        Some(worker.peers.call(node, address, None, Request::Script(request.clone()), deadline))
+    }));
+    while let Some(reply) = calls.next().await {
+        if let Ok(Reply::Script(Some(source))) = reply {
+            return Some(source);
+        }
+    }
+    None
 }
 
 /// See [`Coordinator::usage`](super::request::Coordinator::usage).

@@ -5,12 +5,13 @@ use std::rc::Rc;
 use kvasir_core::version::{
     Change, Context, Key, Life, Only, Payload, SiblingSet, Stamp, Step, Told, Until, What,
 };
+use tokio::time::Instant;
 
 use super::error::RequestError;
 use super::overwrite;
 use super::plan::Plan;
 use super::read::read;
-use super::request::{Few, UpdateRequest};
+use super::request::Few;
 use super::worker::Worker;
 use crate::replica::{Order, Writes};
 
@@ -18,11 +19,12 @@ use crate::replica::{Order, Writes};
 pub(super) async fn update(
     worker: &Worker,
     plan: &Rc<Plan>,
-    request: &UpdateRequest,
+    steps: &[Step],
+    deadline: Instant,
 ) -> Result<Few<Told>, RequestError> {
-    let options = &plan.write_options(None, None, None, request.deadline);
+    let options = &plan.write_options(None, None, None, deadline);
     let (told, mut order) = {
-        let before = match are_blind(&request.steps) {
+        let before = match are_blind(steps) {
             true => None,
             false => {
                 plan.write_tally(options.level)?;
@@ -30,8 +32,8 @@ pub(super) async fn update(
             }
         };
         let now_ms = worker.replica.key_now_ms();
-        let before = before.map(|set| set.for_steps(&request.steps, now_ms)).transpose()?;
-        run(&request.steps, before.as_ref(), now_ms, plan.settings.ttl)
+        let before = before.map(|set| set.for_steps(steps, now_ms)).transpose()?;
+        run(steps, before.as_ref(), now_ms, plan.settings.ttl)
     };
     if let Some(order) = &mut order {
         order.incarnation = plan.incarnation();
@@ -41,7 +43,7 @@ pub(super) async fn update(
 }
 
 /// Whether steps do the same whatever the key holds: the first gives it a value and a life, and shows nothing.
-fn are_blind(steps: &[Step]) -> bool {
+pub(super) fn are_blind(steps: &[Step]) -> bool {
     matches!(
         steps.first(),
         Some(Step {
@@ -91,8 +93,19 @@ fn in_turn(
     let nothing = SiblingSet::new();
     let before = read.unwrap_or(&nothing);
     let mut key = Key::of(before, now_ms);
-    let end = ttl.map(|seconds| now_ms + seconds.saturating_mul(1_000));
-    let told = steps.iter().map(|step| match (&step.what, end) {
+    let expiry_ms = default_expiry_ms(ttl, now_ms);
+    let told = steps.iter().map(|step| take(&mut key, step, expiry_ms)).collect();
+    (told, key.change(before).map(|change| order(change, read.is_some())))
+}
+
+/// When a key that is written now expires by its bucket's TTL, given in seconds.
+pub(super) fn default_expiry_ms(ttl: Option<u64>, now_ms: u64) -> Option<u64> {
+    ttl.map(|seconds| now_ms + seconds.saturating_mul(1_000))
+}
+
+/// Takes a step. A key that it sets or creates without a TTL expires at `expiry_ms`.
+pub(super) fn take(key: &mut Key, step: &Step, expiry_ms: Option<u64>) -> Told {
+    match (&step.what, expiry_ms) {
         (What::Set(value, Until::Ever), Some(end)) => {
             let what = What::Set(value.clone(), Until::Time(end));
             key.take(&Step { what, ..step.clone() })
@@ -100,16 +113,13 @@ fn in_turn(
         (What::Set(..), _) | (_, None) => key.take(step),
         (_, Some(end)) => {
             let told = key.take(step);
-            // It made the key, and said nothing of its life.
             if !told.present && key.ends_ms().is_none() {
                 let (what, only) = (What::Live(Until::Time(end)), Only::Present);
                 key.take(&Step { what, only, shows: false });
             }
             told
         }
-    });
-    let told = told.collect();
-    (told, key.change(before).map(|change| order(change, read.is_some())))
+    }
 }
 
 fn order(change: Change, exactly: bool) -> Order {

@@ -9,6 +9,7 @@ use kvasir_core::version::{Kind, Life, SiblingSet, Step, Told};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::conditions::Conditions;
 use super::error::RequestError;
 use super::request::{
     Acks, Caller, DeleteOutcome, DeleteRequest, Durability, GetOutcome, GetRequest, KeyOutcome,
@@ -30,9 +31,24 @@ pub struct Order {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum What {
     Get,
-    Put { value: Bytes, content_type: Option<String>, life: Option<Life>, return_set: bool },
+    Put {
+        value: Bytes,
+        content_type: Option<String>,
+        life: Option<Life>,
+        return_set: bool,
+    },
     Delete,
-    Update { steps: Vec<Step> },
+    Update {
+        steps: Vec<Step>,
+    },
+    PutIf {
+        value: Bytes,
+        content_type: Option<String>,
+        life: Option<Life>,
+        return_set: bool,
+        conditions: Conditions,
+    },
+    DeleteIf(Conditions),
 }
 
 impl From<&KeyRequest> for Order {
@@ -41,15 +57,23 @@ impl From<&KeyRequest> for Order {
         let (token, durability, what) = match request {
             KeyRequest::Get(_) => (None, None, What::Get),
             KeyRequest::Put(put) => {
-                let what = What::Put {
-                    value: put.value.clone(),
-                    content_type: put.content_type.clone(),
-                    life: put.life,
-                    return_set: put.return_set,
+                let PutRequest { life, return_set, .. } = *put;
+                let (value, content_type, conditions) =
+                    (put.value.clone(), put.content_type.clone(), put.conditions.clone());
+                let what = match conditions.is_empty() {
+                    true => What::Put { value, content_type, life, return_set },
+                    false => What::PutIf { value, content_type, life, return_set, conditions },
                 };
                 (put.token.clone(), put.durability, what)
             }
-            KeyRequest::Delete(delete) => (delete.token.clone(), delete.durability, What::Delete),
+            KeyRequest::Delete(DeleteRequest { token, durability, conditions, .. }) => {
+                let what = if conditions.is_empty() {
+                    What::Delete
+                } else {
+                    What::DeleteIf(conditions.clone())
+                };
+                (token.clone(), *durability, what)
+            }
             KeyRequest::Update(update) => {
                 (None, None, What::Update { steps: update.steps.to_vec() })
             }
@@ -76,27 +100,36 @@ impl Order {
         let Self { bucket, key, token, sloppy, durability, .. } = self;
         // Whoever handed it over asked who the client is.
         let caller = Caller::Nobody;
+        let conditions = match &self.what {
+            What::PutIf { conditions, .. } | What::DeleteIf(conditions) => conditions.clone(),
+            _ => Conditions::default(),
+        };
         Ok(match self.what {
             What::Get => {
                 KeyRequest::Get(GetRequest { caller, bucket, key, r: level, sloppy, deadline })
             }
-            What::Put { value, content_type, life, return_set } => KeyRequest::Put(PutRequest {
-                caller,
-                bucket,
-                key,
-                value,
-                content_type,
-                token,
-                w: level,
-                life,
-                sloppy,
-                durability,
-                return_set,
-                // Whoever handed it over has looked.
-                repeats: false,
-                deadline,
-            }),
-            What::Delete => KeyRequest::Delete(DeleteRequest {
+            What::Put { value, content_type, life, return_set }
+            | What::PutIf { value, content_type, life, return_set, .. } => {
+                KeyRequest::Put(PutRequest {
+                    caller,
+                    bucket,
+                    key,
+                    value,
+                    content_type,
+                    token,
+                    w: level,
+                    life,
+                    sloppy,
+                    durability,
+                    return_set,
+                    // Whoever handed it over has looked.
+                    repeats: false,
+                    conditions,
+                    deadline,
+                })
+            }
+            What::Delete | What::DeleteIf(_) => KeyRequest::Delete(DeleteRequest {
+                conditions,
                 caller,
                 bucket,
                 key,
@@ -129,6 +162,8 @@ pub enum Answer {
     Update(Vec<PlainTold>),
     /// To steps.
     Parts(Vec<Told>),
+    /// To an atomic put, with its ETag.
+    AtomicPut(Stored, String),
 }
 
 /// What a step told of a key that holds no more than a string.
@@ -204,6 +239,10 @@ pub enum Failed {
     Moved(u64),
     /// See [`RequestError::BadValue`].
     BadValue(String),
+    /// See [`RequestError::NoMajority`]: acks, required, may be stored.
+    NoMajority(u32, u32, bool),
+    /// See [`RequestError::ConditionFailed`]: reason, token.
+    ConditionFailed(String, Option<String>),
 }
 
 /// The levels that cannot be met, as far as a client can cause them.
@@ -253,6 +292,10 @@ impl From<RequestError> for Failed {
             E::NotServing { reason } => Self::NotServing(reason),
             E::Moved { epoch } => Self::Moved(epoch),
             E::BadValue { reason } => Self::BadValue(reason),
+            E::NoMajority { acks, required, may_be_stored } => {
+                Self::NoMajority(acks, required, may_be_stored)
+            }
+            E::ConditionFailed { reason, token } => Self::ConditionFailed(reason, token),
             // The coordinator keeps it to itself.
             E::HoldsParts { .. } => Self::NotServing(error.to_string()),
         }
@@ -296,6 +339,10 @@ impl From<Failed> for RequestError {
             Failed::NotServing(reason) => Self::NotServing { reason },
             Failed::Moved(epoch) => Self::Moved { epoch },
             Failed::BadValue(reason) => Self::BadValue { reason },
+            Failed::NoMajority(acks, required, may_be_stored) => {
+                Self::NoMajority { acks, required, may_be_stored }
+            }
+            Failed::ConditionFailed(reason, token) => Self::ConditionFailed { reason, token },
         }
     }
 }
@@ -325,7 +372,10 @@ impl From<Result<KeyOutcome, RequestError>> for Answer {
     fn from(outcome: Result<KeyOutcome, RequestError>) -> Self {
         match outcome {
             Ok(KeyOutcome::Get(get)) => Self::Get(found(get)),
-            Ok(KeyOutcome::Put(put)) => Self::Put(stored(put.token, put.acks, put.returned)),
+            Ok(KeyOutcome::Put(PutOutcome { token, acks, returned, etag })) => match etag {
+                Some(etag) => Self::AtomicPut(stored(token, acks, returned), etag),
+                None => Self::Put(stored(token, acks, returned)),
+            },
             Ok(KeyOutcome::Delete(delete)) => Self::Delete(stored(delete.token, delete.acks, None)),
             Ok(KeyOutcome::Update(told)) => Self::Parts(told.into_vec()),
             Err(error) => Self::Error(error.into()),
@@ -339,15 +389,18 @@ impl Answer {
     /// # Errors
     /// What that node says; or a set in the answer does not decode.
     pub fn outcome(self) -> Result<KeyOutcome, RequestError> {
+        let etag = if let Self::AtomicPut(_, etag) = &self { Some(etag.clone()) } else { None };
         Ok(match self {
             Self::Get(found) => KeyOutcome::Get(get_outcome(found)?),
-            Self::Put(Stored { token, owners, standins, durability, returned }) => {
+            Self::Put(stored) | Self::AtomicPut(stored, _) => {
+                let Stored { token, owners, standins, durability, returned } = stored;
                 // The write reached its level whatever the set looks like.
                 let returned = returned.map(get_outcome).transpose();
                 KeyOutcome::Put(PutOutcome {
                     token,
                     acks: Acks { owners, standins, durability },
                     returned: returned.map_err(|_| RequestError::mismatch(true))?,
+                    etag,
                 })
             }
             Self::Delete(Stored { token, owners, standins, durability, .. }) => {

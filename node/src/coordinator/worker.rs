@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvasir_core::atomic::WINDOW_MAX_MS;
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::Partition;
 use kvasir_storage::TableKey;
@@ -13,14 +14,18 @@ use tokio::time::Instant;
 
 use super::error::RequestError;
 use super::latency::Latencies;
+use super::lease_table::LeaseTable;
 use super::metrics::Metrics;
 use super::placement::{Placement, Placements};
 use super::plan::Plan;
+use super::queue::Queues;
+use super::request::Interpreter;
+use super::script_cache::ScriptCache;
 use crate::batcher::Batcher;
 use crate::peer::{Answer, Peers, Refusal, Reply, Request};
 use crate::planted::{Bug, Planted};
 use crate::replica::view::OtherVersion;
-use crate::replica::{Pass, Replica, StandIns, View, Views};
+use crate::replica::{Acceptor, Pass, Replica, StandIns, View, Views};
 
 /// Before a node with an outdated cluster document is asked again.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -44,8 +49,35 @@ pub struct Worker {
     /// Collects the messages for each peer.
     pub batcher: Rc<Batcher>,
     pub placements: Rc<RefCell<Placements>>,
+    /// Shared by all workers.
+    pub serial: Arc<Serial>,
+    pub interpreter: Rc<dyn Interpreter>,
     /// A bug planted by a test.
     pub planted: Planted,
+}
+
+/// What the workers of a node share to run the requests of a key one after the other.
+pub struct Serial {
+    pub acceptor: Acceptor,
+    pub scripts: Arc<ScriptCache>,
+    pub(super) queues: Queues,
+    pub(super) leases: LeaseTable,
+    /// See [`kvasir_core::atomic::Terms::window_ms`].
+    pub(super) window_ms: u64,
+}
+
+impl Serial {
+    /// `random` is drawn at each start, and `min_age` is the age below which no tombstone is erased.
+    pub fn new(acceptor: Acceptor, random: u64, min_age: Duration) -> Self {
+        let window_ms = WINDOW_MAX_MS.min(min_age.as_millis() as u64 / 2);
+        Self {
+            acceptor,
+            scripts: Arc::default(),
+            queues: Queues::new(random),
+            leases: LeaseTable::default(),
+            window_ms,
+        }
+    }
 }
 
 /// A node that has left the cluster still forwards requests.

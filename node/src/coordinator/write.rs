@@ -39,11 +39,16 @@ pub(super) struct Written {
 
 impl Written {
     pub fn acks(&self, durability: Durability) -> Acks {
-        Acks {
-            owners: self.tally.owner_acks().collect(),
-            standins: self.tally.stand_in_acks().collect(),
-            durability,
-        }
+        acks(&self.tally, durability)
+    }
+}
+
+/// Who was counted.
+pub(super) fn acks(tally: &Tally, durability: Durability) -> Acks {
+    Acks {
+        owners: tally.owner_acks().collect(),
+        standins: tally.stand_in_acks().collect(),
+        durability,
     }
 }
 
@@ -102,31 +107,20 @@ async fn round(
         replication.durable = Some(applied.durable);
         applied.out
     };
-    let mut tally = plan.write_tally(options.level)?;
-    loop {
-        let mut quorum = Quorum::broadcast(&worker.views, &plan, tally, options, now);
-        let epoch = match replication.run(&plan, &minted.delta, &mut quorum).await {
-            Ok(()) => {
-                return Ok(Written {
-                    minted,
-                    tally: quorum.tally,
-                    outranked: replication.outranked,
-                });
-            }
-            Err(Stop::Failed(error)) => return Err(error.after(1)),
-            Err(Stop::Replan(epoch)) => epoch,
-        };
-        // The same change, with the same dot, goes to the new owners.
-        let new = worker.replan(&plan, epoch, options.deadline).await;
-        let new = new.map_err(|error| match error {
-            RequestError::Moved { .. } => error,
-            _ => RequestError::late(&quorum.tally, true),
-        })?;
-        let carried = carry_over((&plan, &quorum.tally), &new, options, replication.blind);
-        tally = carried.map_err(|error| RequestError::from(error).after(1))?;
-        drop(quorum);
-        plan = new;
-    }
+    let tally = replication.finish(plan, &minted.delta, now).await?;
+    Ok(Written { minted, tally, outranked: replication.outranked })
+}
+
+/// Has the owners merge a set whose writes have their dots already.
+pub(super) async fn merge(
+    worker: &Worker,
+    plan: Rc<Plan>,
+    set: &SiblingSet,
+    options: &Options,
+) -> Result<Tally, RequestError> {
+    let mut replication =
+        Replication { worker, options, blind: false, durable: None, outranked: None };
+    replication.finish(plan, set, Instant::now()).await
 }
 
 /// Assigns the dot and stores the write locally. Until then a stale plan can simply be replaced.
@@ -202,6 +196,35 @@ struct Replication<'a> {
 }
 
 impl Replication<'_> {
+    /// Replicates until the consistency level is reached, under as many plans as that takes.
+    async fn finish(
+        &mut self,
+        mut plan: Rc<Plan>,
+        set: &SiblingSet,
+        now: Instant,
+    ) -> Result<Tally, RequestError> {
+        let (worker, options) = (self.worker, self.options);
+        let mut tally = plan.write_tally(options.level)?;
+        loop {
+            let mut quorum = Quorum::broadcast(&worker.views, &plan, tally, options, now);
+            let epoch = match self.run(&plan, set, &mut quorum).await {
+                Ok(()) => return Ok(quorum.tally),
+                Err(Stop::Failed(error)) => return Err(error.after(1)),
+                Err(Stop::Replan(epoch)) => epoch,
+            };
+            // The same change, with the same dot, goes to the new owners.
+            let new = worker.replan(&plan, epoch, options.deadline).await;
+            let new = new.map_err(|error| match error {
+                RequestError::Moved { .. } => error,
+                _ => RequestError::late(&quorum.tally, true),
+            })?;
+            let carried = carry_over((&plan, &quorum.tally), &new, options, self.blind);
+            tally = carried.map_err(|error| RequestError::from(error).after(1))?;
+            drop(quorum);
+            plan = new;
+        }
+    }
+
     async fn run(
         &mut self,
         plan: &Rc<Plan>,

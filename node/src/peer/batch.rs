@@ -8,6 +8,7 @@ use kvasir_core::id::NodeId;
 use kvasir_core::limits::{BUCKET_MAX_BYTES, KEY_MAX_BYTES};
 use kvasir_core::ring::Durability;
 use kvasir_core::ring::check::MAX_REPLICATION;
+use kvasir_core::version::Ballot;
 use kvasir_storage::TableKey;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
@@ -45,11 +46,52 @@ pub enum Operation {
     /// Merge into the fallback replica.
     WriteFallback(Delta),
     /// Merge into the record, and pass on to `others` in the same data center. With `soon`, respond at a local majority.
-    Relay { delta: Delta, others: Vec<NodeId>, soon: bool },
+    Relay {
+        delta: Delta,
+        others: Vec<NodeId>,
+        soon: bool,
+    },
     /// Hinted handoff: merge this sibling set durably.
     Handoff(Bytes),
     /// Coordinate a client's request, whose deadline is `early_ms` before that of the frame.
-    Coordinate { request: Bytes, as_fallback: bool, early_ms: u32 },
+    Coordinate {
+        request: Bytes,
+        as_fallback: bool,
+        early_ms: u32,
+    },
+    /// Promise this ballot, and return the sibling set. This operation and those below are sent only for buckets with atomic
+    /// operations, which a cluster with a node of protocol 1 does not have.
+    Prepare(Ballot),
+    /// Vote for this encoded open proposal, and sync it.
+    Accept(Bytes),
+    Lease(LeaseOperation),
+}
+
+/// A batch of requests that holds the lease of its key, or asks for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseHolder {
+    pub node: NodeId,
+    pub ticket: u64,
+}
+
+/// The reply names who holds the lease afterwards.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LeaseOperation {
+    /// Grant it if it is free or held by `gone`; with `wait`, also if it is released shortly.
+    Acquire {
+        asker: LeaseHolder,
+        wait: bool,
+        gone: Option<LeaseHolder>,
+    },
+    Release(LeaseHolder),
+    /// To the holder's node: whether that batch is still running.
+    Probe(LeaseHolder),
+}
+
+impl LeaseOperation {
+    pub fn waits(&self) -> bool {
+        matches!(self, Self::Acquire { wait: true, .. })
+    }
 }
 
 /// A change to replicate.

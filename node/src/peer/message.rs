@@ -17,7 +17,7 @@ use kvasir_core::usage::{Report, Selection};
 use kvasir_core::version::{Dot, Outranked, Stamp};
 use serde::{Deserialize, Serialize};
 
-use super::batch::{self, Item, Many, Offer, Operation, RELAY_MAX};
+use super::batch::{self, Item, LeaseHolder, Many, Offer, Operation, RELAY_MAX};
 use super::body::{BodyError, bounded, decode, encode};
 use super::frame::Class;
 pub use super::refusal::Refusal;
@@ -128,6 +128,17 @@ pub enum Request {
     Batch(Vec<Item>),
     /// Send your counts, once the cluster document of this epoch is in force. Since 0.7.
     Usage { epoch: u64, selection: Selection },
+    /// Since 0.7.
+    Script(ScriptRequest),
+}
+
+/// About the Lua scripts that a node has cached.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ScriptRequest {
+    /// Send the source with this SHA-1.
+    Get(String),
+    /// Forget them all.
+    Flush,
 }
 
 /// A write for all owners in a data center, sent to one of them. The frame's route and stamp are for all.
@@ -251,6 +262,10 @@ pub enum Reply {
     Part(Bytes),
     /// The response to [`Request::Usage`].
     Usage(Box<Report>),
+    /// The response to [`Operation::Lease`].
+    Lease(Option<LeaseHolder>),
+    /// The response to [`Request::Script`].
+    Script(Option<Bytes>),
 }
 
 impl From<Result<Option<Outranked>, Refusal>> for Told {
@@ -308,6 +323,7 @@ impl Request {
             | Self::ReadByLeaves(_)
             | Self::ApplyAll { .. }
             | Self::Sum(_)
+            | Self::Script(_)
             | Self::Reclaim(_) => Class::Data,
             // The control thread asks for it, and has no other connections.
             Self::Usage { selection: Selection::Node, .. } => Class::Control,
@@ -346,6 +362,7 @@ impl Request {
             | Self::ApplyAll { .. }
             | Self::Sum(_)
             | Self::Usage { .. }
+            | Self::Script(_)
             | Self::Relay(_) => Some(Work::Replica),
         }
     }
@@ -394,6 +411,7 @@ impl Request {
             Self::Retired => "retired",
             Self::Batch(_) => "batch",
             Self::Usage { .. } => "usage",
+            Self::Script(_) => "script",
             Self::ApplyAll { .. } => "apply_all",
             Self::Sum(_) => "sum",
             Self::ReadKeyedDigests(_) => "read_keyed_digests",
@@ -443,6 +461,7 @@ impl Request {
             | Self::Sum(_)
             | Self::Retired
             | Self::Usage { .. }
+            | Self::Script(_)
             | Self::Reclaim(_) => {}
         }
         Ok(request)
@@ -502,6 +521,8 @@ impl Reply {
             Self::AppliedAll(_) => "applied_all",
             Self::Part(_) => "part",
             Self::Usage(_) => "usage",
+            Self::Lease(_) => "lease",
+            Self::Script(_) => "script",
             Self::Sum(_) => "sum",
         }
     }

@@ -30,7 +30,9 @@ pub mod shared;
 mod stats;
 mod v1;
 
-pub use batch::{BATCH_BYTES, BATCH_KEYS_MAX, Delta, Item, Many, Offer, Operation};
+pub use batch::{
+    BATCH_BYTES, BATCH_KEYS_MAX, Delta, Item, LeaseHolder, LeaseOperation, Many, Offer, Operation,
+};
 pub use batch_call::BatchCall;
 pub use body::{BodyError, encode};
 pub use frame::{Class, HEADER_BYTES, Route};
@@ -38,7 +40,7 @@ pub use handler::{Incoming, PeerHandler};
 pub use handshake::{Goodbye, Hello, Me};
 pub use link::Answer;
 pub use listener::{ListenerLimits, PeerListener};
-pub use message::{Refusal, Relay, Reply, Request, Scan, Scanned, Told};
+pub use message::{Refusal, Relay, Reply, Request, Scan, Scanned, ScriptRequest, Told};
 pub use parts::Replies;
 pub use pool::Peers;
 pub use shared::{CallError, PoolLimits};

@@ -78,6 +78,9 @@ pub enum Refusal {
         /// Epoch of the newest document here.
         epoch: u64,
     },
+    /// A higher ballot may have been promised. One above this round helps.
+    #[error("a ballot up to round {round} was promised")]
+    Preempted { round: u64 },
 }
 
 impl Refusal {
@@ -91,7 +94,11 @@ impl Refusal {
     pub fn is_considered(&self) -> bool {
         matches!(
             self,
-            Self::DiskFull | Self::StandInsFull | Self::Overloaded { .. } | Self::StaleEntry { .. }
+            Self::DiskFull
+                | Self::StandInsFull
+                | Self::Overloaded { .. }
+                | Self::StaleEntry { .. }
+                | Self::Preempted { .. }
         )
     }
 }

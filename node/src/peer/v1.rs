@@ -71,6 +71,8 @@ pub(super) fn single(Item { key, operation, .. }: Item) -> Request {
         Operation::Handoff(set) => Request::Handoff { bucket, key, set },
         Operation::Coordinate { request, as_fallback: false, .. } => Request::Coordinate(request),
         Operation::Coordinate { request, .. } => Request::CoordinateAsStandIn(request),
+        // The peer refuses it.
+        Operation::Prepare(_) | Operation::Accept(_) | Operation::Lease(_) => Request::Retired,
     }
 }
 

@@ -18,7 +18,7 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{self, FuturesUnordered, Stream, StreamExt};
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::Durability;
-use kvasir_core::version::Outranked;
+use kvasir_core::version::{Ballot, Outranked};
 use kvasir_storage::{Applied, ReadError, TableKey, Ticket, WriteError};
 use tokio::time::Instant;
 
@@ -126,9 +126,9 @@ impl Handler {
         };
         keys(|operation| matches!(operation, Operation::Read | Operation::ReadDigest(None)))
             .for_each(|key| replica.trees().tree().prepare(key.hash()));
-        replica
-            .store()
-            .prefetch(keys(|operation| matches!(operation, Operation::ReadDigest(Some(_)))));
+        replica.store().prefetch(keys(|operation| {
+            matches!(operation, Operation::ReadDigest(Some(_)) | Operation::Lease(_))
+        }));
         let scope =
             Rc::new(Scope { handler: self, head, view, formed, listed: self.listed(from), _pass });
         let unstarted = Some((scope, items.into_iter().enumerate()));
@@ -199,19 +199,53 @@ impl<'a> Scope<'a> {
                 })
             }
             Operation::Coordinate { request, as_fallback, early_ms } => {
-                let deadline = deadline
-                    .checked_sub(Duration::from_millis(early_ms.into()))
-                    .ok_or(Refusal::Deadline)?;
-                let request = order_of(&request)?
-                    .request(deadline)
-                    .map_err(|error| Refusal::Malformed(error.to_string()))?;
-                run(async move {
-                    let answer =
-                        Answer::from(worker.coordinate_forwarded(&request, as_fallback).await);
-                    Ok(Reply::Coordinated(encode(&answer).into()))
-                })
+                self.coordinate(&request, as_fallback, early_ms)?
+            }
+            Operation::Prepare(ballot) => run(self.clone().prepare(key, ballot)),
+            Operation::Accept(proposal) => run(self.clone().accept(key, proposal)),
+            Operation::Lease(lease) => {
+                run(async move { Ok(Reply::Lease(worker.serve_lease(&key, lease).await)) })
             }
         })
+    }
+
+    fn coordinate(
+        &self,
+        request: &[u8],
+        as_fallback: bool,
+        early_ms: u32,
+    ) -> Result<Started<'a>, Refusal> {
+        let deadline = self
+            .head
+            .deadline
+            .checked_sub(Duration::from_millis(early_ms.into()))
+            .ok_or(Refusal::Deadline)?;
+        let request = order_of(request)?
+            .request(deadline)
+            .map_err(|error| Refusal::Malformed(error.to_string()))?;
+        let worker = &*self.handler.worker;
+        Ok(run(async move {
+            let answer = Answer::from(worker.coordinate_forwarded(&request, as_fallback).await);
+            Ok(Reply::Coordinated(encode(&answer).into()))
+        }))
+    }
+
+    async fn prepare(self: Rc<Self>, key: TableKey, ballot: Ballot) -> Result<Reply, Refusal> {
+        self.view.may_vote()?;
+        Ok(Reply::Set(self.handler.worker.serial.acceptor.prepare(&key, ballot).await?))
+    }
+
+    async fn accept(self: Rc<Self>, key: TableKey, proposal: Bytes) -> Result<Reply, Refusal> {
+        self.view.may_vote()?;
+        let accepted = self
+            .handler
+            .worker
+            .serial
+            .acceptor
+            .accept(&key, &proposal, self.head.generation)
+            .await?;
+        drop(self);
+        Ok(acknowledge(None, accepted.durable.await))
     }
 
     /// Whether this node has the role for the key that the sender assumes.
@@ -219,8 +253,13 @@ impl<'a> Scope<'a> {
         let ring = &self.formed.ring;
         let (hash, partition) = ring.locate(key.bucket(), key.key());
         let duty = match operation {
-            Operation::Read | Operation::ReadDigest(_) => Duty::Answer,
-            Operation::Write(_) | Operation::Relay { .. } | Operation::Handoff(_) => Duty::Store,
+            Operation::Read | Operation::ReadDigest(_) | Operation::Prepare(_) => Duty::Answer,
+            Operation::Write(_)
+            | Operation::Relay { .. }
+            | Operation::Handoff(_)
+            | Operation::Accept(_) => Duty::Store,
+            // Nothing rests on who grants it.
+            Operation::Lease(_) => return self.listed.clone(),
             Operation::ReadFallback | Operation::WriteFallback(_) => Duty::StandIn,
             // A coordinator plans by its own document.
             Operation::Coordinate { as_fallback, .. }

@@ -29,6 +29,7 @@ use crate::coordinator::wire::Answer;
 use crate::edge::http::stats::HttpStats;
 use crate::peer::{
     Hello, Incoming, Item, PeerHandler, Refusal, Replies, Reply, Request, Route, Scan,
+    ScriptRequest,
 };
 use crate::planted::Bug;
 use crate::replica::{Duty, Holder, Moving, Pass, View, moving};
@@ -112,6 +113,7 @@ impl Handler {
             }
             Request::MoveReport => self.report_moves(),
             Request::Usage { epoch, selection } => self.usage(from, epoch, &selection).await,
+            Request::Script(request) => self.script(from, request),
             about_keys => self.serve_v1(from, about_keys, head).await,
         };
         done.unwrap_or_else(Reply::Refused)
@@ -156,6 +158,18 @@ impl Handler {
             }
             false => Err(Refusal::BehindSender { epoch: views.load().epoch() }),
         }
+    }
+
+    fn script(&self, from: NodeId, request: ScriptRequest) -> Result<Reply, Refusal> {
+        self.listed(from)?;
+        let scripts = &self.worker.serial.scripts;
+        Ok(Reply::Script(match request {
+            ScriptRequest::Get(sha) => scripts.get(&sha),
+            ScriptRequest::Flush => {
+                scripts.clear();
+                None
+            }
+        }))
     }
 
     fn report_moves(&self) -> Result<Reply, Refusal> {

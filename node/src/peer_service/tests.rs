@@ -14,12 +14,15 @@ use kvasir_storage::{MemoryDisk, NoObserver, Observer, Store, StoreOptions, Tabl
 use tokio::task::LocalSet;
 
 use super::*;
+use crate::coordinator::Serial;
 use crate::coordinator::wire::Order;
 use crate::coordinator::{Caller, Coordinator, DeleteRequest, GetRequest, KeyRequest, PutRequest};
 use crate::peer::memory_net::MemoryNet;
 use crate::peer::{Class, Delta, Me, Operation, PeerStats, Peers, PoolLimits, Relay, Told};
 use crate::planted::Planted;
+use crate::replica::Acceptor;
 use crate::replica::{Formed, Replica, StandIns, Trees, Views};
+use crate::small_files::SmallFiles;
 use crate::world::Clock;
 
 /// This node's generation.
@@ -71,6 +74,15 @@ fn store(dir: &str, observer: Arc<dyn Observer>) -> Arc<Store> {
     Store::open(StoreOptions::new(dir), disk, threads, observer).unwrap()
 }
 
+fn serial(replica: &Arc<Replica>) -> Serial {
+    let files = SmallFiles::new(
+        Arc::new(MemoryDisk::new()),
+        Arc::new(Threads::start(1).unwrap()),
+        "".as_ref(),
+    );
+    Serial::new(Acceptor::open(replica.clone(), files).unwrap(), 1, Duration::from_secs(60))
+}
+
 /// Node 1 at generation [`NOW`], which can reach nobody.
 fn forwarder() -> Handler {
     node(1, document(), &MemoryNet::new())
@@ -101,6 +113,8 @@ pub(super) fn node(number: u8, document: Document, net: &MemoryNet) -> Handler {
         batcher: Rc::default(),
         placements: Rc::default(),
         fetch: Rc::new(|_, _| {}),
+        serial: Arc::new(serial(&replica)),
+        interpreter: Rc::new(crate::edge::redis::lua::Lua::new(1_000)),
         planted: Planted::default(),
     });
     Handler {
@@ -180,6 +194,7 @@ pub(super) fn put(bucket: &Bytes, key: &Bytes) -> PutRequest {
         durability: Some(Durability::Memory),
         return_set: false,
         repeats: false,
+        conditions: Default::default(),
         deadline: soon(),
     }
 }
@@ -197,7 +212,17 @@ async fn a_delete_whose_time_is_over_is_not_begun() {
         let PutRequest { caller, bucket, key, w, sloppy, durability, .. } = put.clone();
         let token = Some(handler.worker.put(put).await.expect("one copy is enough").token);
         let deadline = Instant::now();
-        let delete = DeleteRequest { caller, bucket, key, token, w, sloppy, durability, deadline };
+        let delete = DeleteRequest {
+            caller,
+            bucket,
+            key,
+            token,
+            w,
+            sloppy,
+            durability,
+            conditions: Default::default(),
+            deadline,
+        };
         let late = handler.worker.delete(delete).await;
         assert!(late.as_ref().is_err_and(|error| !error.may_be_stored()), "{late:?}");
         assert_eq!(held(&handler, "k").await.view(0).groups.len(), 1, "the value is there");

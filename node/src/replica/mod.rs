@@ -7,6 +7,7 @@
 //! Absent on purpose: quorums and peers (`coordinator`), who owns what (`ring` in the core; the
 //! newest document and the member list arrive here as a [`view::View`]).
 
+pub mod acceptor;
 pub mod compare;
 pub mod disk_space;
 mod error;
@@ -28,6 +29,7 @@ mod usage;
 mod usage_report;
 pub mod view;
 
+pub use acceptor::Acceptor;
 pub use error::LocalError;
 pub use generation::Generation;
 pub use hint_store::StandIns;
@@ -37,7 +39,7 @@ pub use merkle_tree::{LookError, Trees};
 pub use move_stats::MoveMetrics;
 pub use moving::Moving;
 pub use observer::Observers;
-pub use order::{Minted, Order, Writes};
+pub use order::{Minted, Order, Size, Writes};
 pub use reclaim::Holder;
 pub use usage::Usage;
 pub use view::{Duty, Formed, Member, OtherVersion, Pass, View, Views};

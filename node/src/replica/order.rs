@@ -120,8 +120,7 @@ pub(super) fn mint_into(
         stamp = record.set.stamp_over(stamp.max(floor.next()));
         context.join(record.set.context());
     }
-    // Expired values and tombstones count: they stay in the record until somebody covers them.
-    let (before, bytes_before) = (values(&record.set), value_bytes(&record.set));
+    let before = Size::of(&record.set);
     let minted = match writes {
         Writes::One(payload, life) => {
             let expires_ms = life.map(|life| life.end_ms(own));
@@ -133,15 +132,7 @@ pub(super) fn mint_into(
             minter.mint_exactly(Some(record), (&context, &[]), siblings, &counts)?
         }
     };
-    let siblings = values(&minted.record.set);
-    // A write that resolves siblings is always taken, even from above the limit.
-    if siblings > SIBLINGS_REFUSE && siblings > before {
-        return Err(LocalError::TooManySiblings { siblings: before, limit: SIBLINGS_REFUSE });
-    }
-    let bytes = value_bytes(&minted.record.set);
-    if bytes > SET_MAX_BYTES && bytes > bytes_before {
-        return Err(LocalError::TooManySiblings { siblings: before, limit: before });
-    }
+    before.may_become(Size::of(&minted.record.set))?;
     let kvasir_core::version::Minted { dot, record, mut delta, equals } = minted;
     let record = Bytes::from(record.encode_with(&omitted));
     // A replica that misses this write frees the value when its old TTL is over (`kvasir_core::version::expiry`).
@@ -151,13 +142,34 @@ pub(super) fn mint_into(
     Ok(Minted { dot, equals, delta, record })
 }
 
-/// Siblings of the key as a whole. Parts of a hash or a set are bounded by their bytes.
-fn values(set: &SiblingSet) -> usize {
-    set.siblings().values().filter(|sibling| !sibling.is_part()).count()
+/// What limits a set that clients write to. Expired values and tombstones count: they stay until somebody covers them.
+#[derive(Clone, Copy)]
+pub struct Size {
+    /// Of the key as a whole. Parts of a hash or a set are bounded by their bytes.
+    siblings: usize,
+    /// Of all values.
+    bytes: usize,
 }
 
-/// Bytes of the values in a set.
-fn value_bytes(set: &SiblingSet) -> usize {
-    let bytes = |sibling: &Sibling| sibling.payload.value().map_or(0, Bytes::len);
-    set.siblings().values().map(bytes).sum()
+impl Size {
+    pub fn of(set: &SiblingSet) -> Self {
+        let bytes = |sibling: &Sibling| sibling.payload.value().map_or(0, Bytes::len);
+        let siblings = set.siblings().values().filter(|sibling| !sibling.is_part()).count();
+        Self { siblings, bytes: set.siblings().values().map(bytes).sum() }
+    }
+
+    /// A write that resolves siblings is always taken, even from above the limit.
+    ///
+    /// # Errors
+    /// [`LocalError::TooManySiblings`].
+    pub fn may_become(self, after: Self) -> Result<(), LocalError> {
+        let Self { siblings, bytes } = self;
+        if after.siblings > SIBLINGS_REFUSE.max(siblings) {
+            return Err(LocalError::TooManySiblings { siblings, limit: SIBLINGS_REFUSE });
+        }
+        if after.bytes > SET_MAX_BYTES.max(bytes) {
+            return Err(LocalError::TooManySiblings { siblings, limit: siblings });
+        }
+        Ok(())
+    }
 }

@@ -107,6 +107,8 @@ pub struct View {
     /// The generation of this node when this was the newest view, or one before: whatever is read or
     /// minted by this view is stamped with it.
     pub generation: u64,
+    /// Enough peers have confirmed since the start that this node's volume was not rolled back.
+    pub confirmed: bool,
 }
 
 impl View {
@@ -122,7 +124,21 @@ impl View {
             above: Some(0),
             closed: Arc::default(),
             generation: 0,
+            confirmed: false,
         }
+    }
+
+    /// Whether this node takes part in atomic operations. Unlike plain data, a vote cannot be repaired later.
+    ///
+    /// # Errors
+    /// It may have forgotten earlier votes.
+    pub fn may_vote(&self) -> Result<(), Refusal> {
+        let unconfirmed = || {
+            Refusal::NotServing(
+                "too few peers have confirmed that its volume was not rolled back".to_string(),
+            )
+        };
+        self.confirmed.then_some(()).ok_or_else(unconfirmed)
     }
 
     /// Why this node's copy of a partition is not used; none while it is, or where it has none and serves.

@@ -4,6 +4,9 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::background::{
     AntiEntropy, Copying, HintedHandoff, Reclaiming, TreeScrub, purge, recount,
@@ -12,6 +15,9 @@ use crate::coordinator;
 use crate::shared::Shared;
 use crate::small_files::SmallFiles;
 use crate::world::World;
+
+/// How long reclaim waits for an open proposal to be decided.
+const CLOSE_WITHIN: Duration = Duration::from_secs(1);
 
 fn taking_over(shared: &Arc<Shared>, world: &World, coordinator: &coordinator::Worker) -> Copying {
     let (dir, requests) = (&shared.config.node.data_dir, shared.http_stats.requests.clone());
@@ -67,13 +73,17 @@ pub(super) fn start(
         tasks.push(tokio::task::spawn_local(scrub.run()));
         tasks.push(tokio::task::spawn_local(comparing.run()));
     }
-    let config = &shared.config.reclaim;
+    let (config, worker) = (&shared.config.reclaim, coordinator.clone());
     let reclaiming = Reclaiming {
         replica: coordinator.replica.clone(),
         holder: shared.holder.clone(),
         views: coordinator.views.clone(),
         peers: coordinator.peers.clone(),
         metrics: shared.reclaim.clone(),
+        empty_round: Box::new(move |key| {
+            let worker = worker.clone();
+            Box::pin(async move { worker.empty_round(&key, Instant::now() + CLOSE_WITHIN).await })
+        }),
         generation: config.generation.0,
         min_age: config.min_age.0,
         pause: config.pause.0,

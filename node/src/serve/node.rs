@@ -40,13 +40,15 @@ use crate::edge::http::connection_migration::ConnectionMigration;
 use crate::edge::http::server::Server;
 use crate::edge::http::stats::HttpStats;
 use crate::edge::redis::stats::RedisStats;
-use crate::edge::redis::{self, batching::Gather, info::About, run::Port};
+use crate::edge::redis::{self, batching::Gather, info::About, lua::Lua, run::Port};
 use crate::edge::settings::Settings;
 use crate::edge::stats::RequestStats;
 use crate::peer::{Hello, Me, PeerListener, Peers};
 use crate::peer_service::Handler;
 use crate::planted::Bug;
-use crate::replica::{Holder, Moving, Observers, Replica, StandIns, Trees, Usage, View, Views};
+use crate::replica::{
+    Acceptor, Holder, Moving, Observers, Replica, StandIns, Trees, Usage, View, Views, acceptor,
+};
 use crate::shared::Shared;
 use crate::small_files::SmallFiles;
 use crate::tls::{self, TlsError};
@@ -175,6 +177,7 @@ pub fn open(
     let requests = Arc::new(RequestStats::default());
     let shared = Shared {
         coordination: Arc::default(),
+        serial: serial(&config, &replica, &files, nonce)?,
         identity,
         me: Me::new(Hello::blank(identity.node, nonce, identity.boot)),
         standins: Arc::new(StandIns::new(kept, replica.clone(), copies, hints)),
@@ -204,6 +207,16 @@ pub fn open(
     Ok((Arc::new(shared), parts))
 }
 
+fn serial(
+    config: &Config,
+    replica: &Arc<Replica>,
+    files: &SmallFiles,
+    random: u64,
+) -> Result<Arc<coordinator::Serial>, StartError> {
+    let acceptor = Acceptor::open(replica.clone(), files.clone())?;
+    Ok(Arc::new(coordinator::Serial::new(acceptor, random, config.reclaim.min_age.0)))
+}
+
 /// Creates the data directory, or checks the one that is there.
 fn data_directory(dir: &Path, world: &World) -> Result<SmallFiles, StartError> {
     // The name of the directory must survive too: an identity that vanishes with its directory is a
@@ -225,8 +238,10 @@ fn refuse_foreign_files(files: &SmallFiles, disk: &dyn Disk, dir: &Path) -> Resu
     {
         return Ok(());
     }
-    let is_needed =
-        |name: &str| [FAILURES, streaming::FILE].contains(&name) || identity::FILES.contains(&name);
+    let is_needed = |name: &str| {
+        [FAILURES, streaming::FILE, acceptor::FILE].contains(&name)
+            || identity::FILES.contains(&name)
+    };
     match names(dir).iter().find(|name| is_needed(name.trim_end_matches(TEMPORARY_SUFFIX))) {
         Some(name) => Err(StartError::Foreign(dir.join(name).display().to_string())),
         None => Ok(()),
@@ -302,6 +317,7 @@ pub fn control(
         seeds: RefCell::new(config.node.seeds.clone()),
         unfit: RefCell::new(None),
         starting: Cell::new(true),
+        confirmed: Cell::new(false),
         gathering: Gathering::default(),
         set_aside: SetAside::new(parts.finding),
         closed: RefCell::default(),
@@ -419,7 +435,8 @@ impl Worker {
     /// Serves until the node drains, then finishes what is in flight. Must run inside a `LocalSet`.
     pub async fn run(self) {
         let Self { http, redis, peer, lending, shared, world } = self;
-        let coordinator = Rc::new(new_coordinator(&shared, &world));
+        let lua = Rc::new(Lua::new(shared.config.http.value_max_bytes.bytes()));
+        let coordinator = Rc::new(new_coordinator(&shared, &world, lua.clone()));
         let handler = Rc::new(Handler {
             worker: coordinator.clone(),
             control: shared.control.clone(),
@@ -449,7 +466,7 @@ impl Worker {
         let api = Api::new(coordinator, settings, access, bounds, counts, felt);
         let redis = redis.map(|listener| {
             let access = shared.access.on(Of::Redis, &listener.address());
-            let port = redis_port(&shared, &api, access, &listener.address());
+            let port = redis_port(&shared, (&api, lua), access, &listener.address());
             let server = redis::server::Server::new(port, bounds::redis(&config));
             tokio::task::spawn_local(server.run(Accepting(listener), shared.drain.clone(), grace))
         });
@@ -480,7 +497,7 @@ impl Worker {
 /// What Redis clients of a worker meet: the coordinator, settings and memory of its client API.
 fn redis_port(
     shared: &Shared,
-    api: &Api<coordinator::Worker>,
+    (api, lua): (&Api<coordinator::Worker>, Rc<Lua>),
     access: Access,
     address: &str,
 ) -> Port<coordinator::Worker> {
@@ -494,6 +511,8 @@ fn redis_port(
         access,
         buckets,
         known: Cell::new(0),
+        lua,
+        scripts: shared.serial.scripts.clone(),
         making: Mutex::default(),
         timeout: http.timeout.0,
         value_max_bytes: http.value_max_bytes.bytes(),
@@ -505,7 +524,11 @@ fn redis_port(
     }
 }
 
-fn new_coordinator(shared: &Arc<Shared>, world: &World) -> coordinator::Worker {
+fn new_coordinator(
+    shared: &Arc<Shared>,
+    world: &World,
+    interpreter: Rc<Lua>,
+) -> coordinator::Worker {
     coordinator::Worker {
         replica: shared.replica.clone(),
         standins: shared.standins.clone(),
@@ -515,6 +538,8 @@ fn new_coordinator(shared: &Arc<Shared>, world: &World) -> coordinator::Worker {
         latencies: Rc::default(),
         batcher: Rc::default(),
         placements: Rc::default(),
+        serial: shared.serial.clone(),
+        interpreter,
         fetch: {
             let control = shared.control.clone();
             Rc::new(move |holder, epoch| control.pull(holder, epoch))

@@ -6,7 +6,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::{CustomResource, KubeSchema};
 use kvasir_core::quorum::LevelError;
-use kvasir_core::ring::{self, Durability, Mode};
+use kvasir_core::ring::{self, Atomic, Durability, Mode};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -93,6 +93,21 @@ pub struct BucketSettings {
     pub ttl_seconds: Option<i64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<BucketMode>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub atomic: Option<BucketAtomic>,
+}
+
+/// Which writes are linearizable, and so need a majority of the key's owners. If unset, the bucket keeps its setting: at first
+/// `conditional`, or `off` in a cluster that was upgraded from 0.6.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub enum BucketAtomic {
+    /// None.
+    Off,
+    /// Those that depend on what the key holds, such as `SET NX`, scripts and `If-Match`.
+    Conditional,
+    /// Every write.
+    All,
 }
 
 /// When a write is synced to disk. Defaults to `group`: before it is acknowledged.
@@ -123,7 +138,8 @@ pub enum BucketMode {
 }
 
 impl BucketSettings {
-    /// The settings as the nodes store them, with `mode` and the cluster's defaults for those that are omitted.
+    /// The settings as the nodes store them, with `mode` and the cluster's defaults for those that are omitted. An omitted
+    /// `atomic` is `off`.
     ///
     /// # Errors
     /// A consistency level is invalid.
@@ -149,6 +165,11 @@ impl BucketSettings {
                 Some(BucketMode::Redis) => Mode::Redis,
                 None => mode,
             },
+            atomic: match self.atomic {
+                Some(BucketAtomic::Off) | None => Atomic::Off,
+                Some(BucketAtomic::Conditional) => Atomic::Conditional,
+                Some(BucketAtomic::All) => Atomic::All,
+            },
         })
     }
 }
@@ -171,6 +192,11 @@ impl From<&ring::BucketSettings> for BucketSettings {
                 Mode::Siblings => BucketMode::Siblings,
                 Mode::LastWriteWins => BucketMode::LastWriteWins,
                 Mode::Redis => BucketMode::Redis,
+            }),
+            atomic: Some(match settings.atomic {
+                Atomic::Off => BucketAtomic::Off,
+                Atomic::Conditional => BucketAtomic::Conditional,
+                Atomic::All => BucketAtomic::All,
             }),
         }
     }

@@ -60,7 +60,10 @@ pub fn change(
     let new_database = !now.declared && now.bucket.is_database();
     let mode = if new_database { Mode::Redis } else { now.settings.mode };
     let wanted = bucket.spec.settings.resolve(&cluster.spec.replication, mode);
-    let wanted = wanted.map_err(|why| invalid(why.to_string()))?;
+    let mut wanted = wanted.map_err(|why| invalid(why.to_string()))?;
+    if bucket.spec.settings.atomic.is_none() {
+        wanted.atomic = now.settings.atomic;
+    }
     wanted.fit(&factors(&cluster.spec)).map_err(|why| invalid(why.to_string()))?;
     if wanted.mode != mode && (now.declared || new_database) {
         let message = format!(
@@ -82,6 +85,8 @@ pub fn change(
         sloppy: Some(wanted.sloppy),
         ttl: Some(wanted.ttl),
         mode: Some(wanted.mode),
+        // Version 0.6 refuses the field.
+        atomic: Some(wanted.atomic).filter(|atomic| *atomic != now.settings.atomic),
     }))
 }
 

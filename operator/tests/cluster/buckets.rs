@@ -1,6 +1,6 @@
 //! `KVBucket`.
 
-use kvasir_core::ring::Mode;
+use kvasir_core::ring::{Atomic, Mode};
 use kvasir_operator::crd::KVBucket;
 use kvasir_operator::plan::bucket::rival;
 use serde_json::{Value, json};
@@ -60,6 +60,21 @@ async fn settings_follow_the_resource_and_outlive_it() {
     bench.delete("kvbuckets", "carts");
     assert_eq!(bench.life(None).operator.keep_bucket(NS, "carts", None).await.unwrap(), None);
     assert_eq!((document(&bench), bench.violations()), (before, vec![]));
+}
+
+#[tokio::test]
+async fn atomic_changes_only_when_the_resource_names_it() {
+    let bench = Bench::formed(|_| {}).await;
+    bench.ask("kvbuckets", "locks", json!({"cluster": NAME, "atomic": "all"}));
+    assert_eq!(keep(&bench, "locks").await["settings"]["atomic"], "all");
+    for (spec, expected) in [
+        (json!({"cluster": NAME, "ttlSeconds": 60}), Atomic::All),
+        (json!({"cluster": NAME, "atomic": "off"}), Atomic::Off),
+    ] {
+        bench.change("kvbuckets", "locks", |it| it["spec"] = spec);
+        keep(&bench, "locks").await;
+        assert_eq!(document(&bench).settings(b"locks").atomic, expected);
+    }
 }
 
 #[tokio::test]

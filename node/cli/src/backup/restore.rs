@@ -256,7 +256,7 @@ impl Run<'_> {
                 }
             }
         }
-        for (bucket, BucketSettings { r, w, durability, sloppy, ttl, mode }) in undeclared {
+        for (bucket, BucketSettings { r, w, durability, sloppy, ttl, mode, atomic }) in undeclared {
             let change = SettingsChange {
                 r: Some(r),
                 w: Some(w),
@@ -264,6 +264,7 @@ impl Run<'_> {
                 sloppy: Some(sloppy),
                 ttl: Some(ttl),
                 mode: Some(mode),
+                atomic: Some(atomic),
             };
             self.set(&bucket, &change).await?;
         }

@@ -44,22 +44,27 @@ pub enum Lesson {
     Siblings,
     /// Two sides of a partition count; the sum is right after it.
     Counters,
+    /// Clients race for a lock, also across a partition.
+    Lock,
 }
 
 impl Lesson {
-    const ALL: [Self; 2] = [Self::Siblings, Self::Counters];
+    const ALL: [Self; 3] = [Self::Siblings, Self::Counters, Self::Lock];
 
     /// What is typed after `lesson`.
     pub fn word(self) -> &'static str {
         match self {
             Self::Siblings => "siblings",
             Self::Counters => "counters",
+            Self::Lock => "lock",
         }
     }
 
     fn named(word: &str) -> Result<Self, String> {
         let known = Self::ALL.into_iter().find(|lesson| lesson.word() == word);
-        known.ok_or_else(|| "which lesson? `lesson siblings` or `lesson counters`".to_owned())
+        known.ok_or_else(|| {
+            "which lesson? `lesson siblings`, `lesson counters` or `lesson lock`".to_owned()
+        })
     }
 }
 
@@ -75,6 +80,7 @@ pub const HELP: &str = "  kill N              kill node N (SIGKILL)
   remove N            move node N's data to the others, then remove and stop it
   lesson siblings     create and resolve a write conflict across a partition
   lesson counters     increment a counter on both sides of a partition; needs four nodes
+  lesson lock         race for a lock, and see a minority refuse it
   status              show the nodes and data safety
   help                show this list
   quit                stop all nodes";

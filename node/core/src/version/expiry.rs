@@ -37,6 +37,12 @@ impl SiblingSet {
         changed
     }
 
+    /// Whether only the key's TTL hides fields, members or increments. Erasing such a record is not enough: at an owner that
+    /// misses the erase, the next write of a TTL or tombstone would show them again.
+    pub fn has_expired_parts(&self, now_ms: u64) -> bool {
+        self.has_parts() && self.sight(now_ms).over_ms.is_some()
+    }
+
     /// Whether one of the two has freed a value that the other holds.
     pub fn differs_by_freeing(&self, other: &Self) -> bool {
         let differs = |(dot, theirs): (_, &Sibling)| {

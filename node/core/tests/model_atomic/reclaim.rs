@@ -3,10 +3,10 @@
 //! All nodes share one generation; `model_reclaim` shows how they come by it. All owners confirm what is to go, and do so again
 //! in each of three generations. Then each removes it at a time of its own, or never.
 //!
-//! Outside buckets with siblings, expired values are replaced by a tombstone before they are erased.
+//! An empty batch deletes expired fields, members and increments before their record is erased.
 
 use kvasir_core::atomic::WINDOW_MAX_MS;
-use kvasir_core::version::{Dot, Record, Sibling, SiblingSet};
+use kvasir_core::version::{Dot, Record, SiblingSet};
 
 use super::rules::Weakness;
 use super::world::World;
@@ -100,10 +100,8 @@ impl World<'_> {
             true => set.view(slowest_ms).groups.is_empty(),
             false => set.latest(slowest_ms).is_none(),
         };
-        let has_values = set.siblings().values().any(Sibling::has_value) || set.has_parts();
-        let may_revive = has_values && !self.family.keeps_siblings;
-        if is_dead && may_revive && !self.weak(Weakness::EraseExpiredValues) {
-            // An owner may miss the erase, and a later TTL would then apply to them. An empty batch deletes them first.
+        if is_dead && set.has_expired_parts(slowest_ms) && !self.weak(Weakness::EraseExpiredValues)
+        {
             let node = entry.writers[0];
             if self.may_begin_batch(node) && self.one_in(20) {
                 self.begin(node, Vec::new(), true);

@@ -28,6 +28,7 @@ pub use backlog::ReclaimMetrics;
 use erase::Eraser;
 use expired::Freer;
 use owners::Owners;
+pub use scan::EmptyRound;
 use scan::Scanner;
 
 /// The task and what it works with.
@@ -41,6 +42,7 @@ pub struct Reclaiming {
     /// Connections of the worker that runs this.
     pub peers: Rc<Peers>,
     pub metrics: Arc<ReclaimMetrics>,
+    pub empty_round: EmptyRound,
     /// The least that a generation lasts.
     pub generation: Duration,
     /// Tombstones younger than this stay.
@@ -62,6 +64,7 @@ impl Reclaiming {
             views,
             peers,
             metrics,
+            empty_round,
             generation,
             min_age,
             pause,
@@ -74,7 +77,8 @@ impl Reclaiming {
         let (owners, backlog) =
             (&Owners { replica, holder, peers }, &RefCell::new(Backlog::new(metrics.clone())));
         let (views, metrics) = (&*views, &*metrics);
-        let scanner = Scanner { owners, views, backlog, metrics, min_age, pause, rate };
+        let scanner =
+            Scanner { owners, views, backlog, metrics, empty_round, min_age, pause, rate };
         let eraser = Eraser { owners, views, backlog, metrics, planted };
         let freer = Freer { replica: &owners.replica, views, metrics, generation, pause, rate };
         join3(scanner.run(), eraser.run(), freer.run()).await;

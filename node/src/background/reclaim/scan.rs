@@ -9,9 +9,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
+use futures_util::{StreamExt, stream};
 use kvasir_core::reclaim::batch::{BYTES_MAX, ITEMS_MAX};
 use kvasir_core::reclaim::{Goes, Item, Parked};
-use kvasir_core::ring::Partition;
+use kvasir_core::ring::{Atomic, Partition};
 use kvasir_core::version::{Digest, Dot, Record, Sibling, SiblingSet};
 use kvasir_storage::TableKey;
 use tokio::time::{Instant, sleep};
@@ -31,6 +33,11 @@ const ROWS_MIN: usize = 8;
 const ROWS_MAX: usize = 256;
 /// Records and bytes that are read at a time.
 const CHUNK: (usize, usize) = (512, 1 << 20);
+/// Rounds of Paxos that a scan runs at once.
+const ROUNDS_MAX: usize = 32;
+
+/// Runs a round of Paxos without commands, which decides an open proposal and deletes what has expired.
+pub type EmptyRound = Box<dyn Fn(TableKey) -> LocalBoxFuture<'static, ()>>;
 
 /// See the module.
 pub(super) struct Scanner<'a> {
@@ -38,6 +45,7 @@ pub(super) struct Scanner<'a> {
     pub views: &'a Views,
     pub backlog: &'a RefCell<Backlog>,
     pub metrics: &'a ReclaimMetrics,
+    pub empty_round: EmptyRound,
     pub min_age: Duration,
     pub pause: Duration,
     pub rate: u64,
@@ -61,6 +69,8 @@ struct Scan {
     cost: usize,
     batched: Amount,
     left_out: Amount,
+    /// Keys that need an empty round before they can be erased.
+    rounds: Vec<TableKey>,
     /// The tags under which the owners write, once they were asked for.
     tags: Option<Option<BTreeSet<u64>>>,
     /// An owner did not confirm a batch, so the rest is only counted.
@@ -131,6 +141,9 @@ impl Scanner<'_> {
                     self.confirm(partition, &mut scan).await;
                 }
             }
+            stream::iter(scan.rounds.drain(..))
+                .for_each_concurrent(ROUNDS_MAX, &self.empty_round)
+                .await;
             pass.overflowed |= !has_room && scan.left_out.keys > 0;
             from = chunk.next;
             // What is reclaimed is not paced: that work follows the write rate, which no fixed limit could.
@@ -162,6 +175,11 @@ impl Scanner<'_> {
         pass: &mut Pass,
     ) -> bool {
         let Ok(Record { set, .. }) = Record::decode_shared(record) else { return false };
+        if set.has_open_proposal() {
+            // Its proposer may be gone, and no client may ever ask again.
+            scan.rounds.extend(collects.then(|| key.clone()));
+            return false;
+        }
         let age = self.dead_for(&set);
         pass.dead += u64::from(age.is_some());
         if scan.waiting.binary_search(&key.hash()).is_ok() {
@@ -170,6 +188,11 @@ impl Scanner<'_> {
         let amount = Amount { keys: 1, bytes: (key.as_bytes().len() + record.len()) as u64 };
         let found = match age {
             Some(age) if age < self.min_age => None,
+            Some(_) if collects && self.could_revive(place, key, &set) => {
+                scan.rounds.push(key.clone());
+                scan.left_out.add(amount);
+                return true;
+            }
             Some(_) if collects => erasing(key, record).inspect(|_| scan.batched.add(amount)),
             Some(_) => {
                 scan.left_out.add(amount);
@@ -217,6 +240,12 @@ impl Scanner<'_> {
         let since = |sibling: &Sibling| sibling.expires_ms.unwrap_or(sibling.stamp.millis());
         let last = set.siblings().values().map(since).max().unwrap_or(0);
         Some(Duration::from_millis(now.saturating_sub(last)))
+    }
+
+    /// Whether a round must delete a dead record first. Where `atomic` is off, an owner may be too old to take part in one.
+    fn could_revive(&self, place: &Place, key: &TableKey, set: &SiblingSet) -> bool {
+        set.has_expired_parts(self.owners.replica.now_ms())
+            && place.formed.ring.document().settings(key.bucket()).atomic != Atomic::Off
     }
 
     /// The spent entries of a record's context, if there are enough; never those under which the owners write now.

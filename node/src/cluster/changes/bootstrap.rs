@@ -13,7 +13,7 @@ use kvasir_core::gossip::MemberView;
 use kvasir_core::id::{ClusterId, NodeId};
 use kvasir_core::ring::check::{MAX_DATACENTERS, MAX_REPLICATION};
 use kvasir_core::ring::first::NewCluster;
-use kvasir_core::ring::{Document, Member, Restores, Sealed, TokenSecret, layout};
+use kvasir_core::ring::{Atomic, Document, Member, Restores, Sealed, TokenSecret, layout, restore};
 use rand::Rng;
 
 use super::{ANSWER_WITHIN, Changes, json, member, problem};
@@ -93,7 +93,15 @@ impl Changes {
     fn first(&self, request: &InitRequest) -> Answered<NewCluster> {
         let members = self.named(request)?;
         copies_where_members_are(&members, &request.replication)?;
-        let defaults = request.defaults.clone().unwrap_or_default().settings();
+        let mut defaults = request.defaults.clone().unwrap_or_default().settings();
+        let known = self.0.gossip.borrow().members(self.0.now_ms());
+        if known
+            .iter()
+            .any(|node| members.contains_key(&node.id) && !restore::is_supported_by(&node.version))
+        {
+            // That node could not read the setting.
+            defaults.atomic = Atomic::Off;
+        }
         let copies = request.replication.values().sum();
         let bits =
             request.partition_bits.unwrap_or_else(|| layout::suggest_bits(members.len(), copies));

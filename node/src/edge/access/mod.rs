@@ -143,9 +143,20 @@ impl Access {
 
     /// The same without a trace, for what is left out of a list.
     pub fn shows(&self, shown: Option<&[u8]>, remote: &Remote, bucket: &[u8]) -> bool {
+        self.allows(shown, remote, bucket, Rights::READ)
+    }
+
+    /// The same for any rights.
+    pub fn allows(
+        &self,
+        shown: Option<&[u8]>,
+        remote: &Remote,
+        bucket: &[u8],
+        rights: Rights,
+    ) -> bool {
         let known = || self.who(shown, remote).ok();
         self.is_open()
-            || known().is_some_and(|known| known.user.lacks(bucket, Rights::READ) == Rights::NONE)
+            || known().is_some_and(|known| known.user.lacks(bucket, rights) == Rights::NONE)
     }
 
     fn judge(

@@ -5,6 +5,7 @@
 //! Rules: base units, `_total` on counters, small label sets, never a key, value or client address.
 
 mod access;
+mod atomic;
 mod buckets;
 mod clients;
 mod operations;
@@ -57,6 +58,7 @@ fn gather(figures: &Metrics) -> Vec<MetricFamily> {
     page.reclaim(figures);
     page.buckets(figures);
     page.coordination(&figures.coordination);
+    page.atomic(&figures.coordination);
     page.store(&figures.store);
     page.0
 }

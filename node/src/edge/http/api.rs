@@ -6,9 +6,8 @@
 //! and once more after it: while a body comes in its request holds no place, so that slow clients keep nobody
 //! out. The time of a write begins when its body is there; how long that may take is said by [`super::body`].
 //!
-//! Conditions on writes are a read followed by the write. They are best effort, as in other stores
-//! without locks: a write that slips in between is not lost but becomes a sibling. For that, a
-//! conditional write without a token takes the token of the read that judged it.
+//! Conditions on writes are atomic, and judged by the coordinator. In a bucket without atomic operations they are a read
+//! followed by the write, which takes the token of that read: a write in between becomes a sibling.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -33,11 +32,11 @@ use super::clear;
 use super::content::{Answer, json, json_text};
 use super::cors;
 use super::get::{self, Wishes};
-use super::headers::{self, Conditions, Verdict};
+use super::headers;
 use super::limits::HttpLimits;
 use super::list::{self, Listing, Slots};
 use super::path::{self, Action, Route};
-use super::problem::{Code, Problem};
+use super::problem::Problem;
 use super::query::{self, Asked, Query};
 use super::restores;
 use super::server::Handler;
@@ -45,7 +44,8 @@ use super::stats::HttpStats;
 use super::write;
 use crate::backpressure::Pressure;
 use crate::coordinator::{
-    Caller, Coordinator, DeleteRequest, GetOutcome, GetRequest, KeyRequest, PutRequest,
+    Caller, Conditions, Coordinator, DeleteRequest, GetOutcome, GetRequest, KeyRequest, PutRequest,
+    RequestError,
 };
 use crate::edge::access::{Access, Wish, shown};
 use crate::edge::admission::{BATCH, Gate, ONE};
@@ -346,7 +346,7 @@ impl<C: Coordinator + 'static> Api<C> {
         let _permit = self.gate.enter(ONE)?;
         let coordinator = self.coordinator.clone();
         let conditions = match query.part {
-            Some(_) => Conditions::parse(&head.headers)?,
+            Some(_) => headers::conditions(&head.headers)?,
             None => Conditions::default(),
         };
         let listing = Listing { coordinator, bucket, query, conditions, timeout, still };
@@ -408,7 +408,7 @@ impl<C: Coordinator + 'static> Api<C> {
     async fn get(&self, request: Wanted, headers: &HeaderMap) -> Result<Answer, Problem> {
         let wishes = Wishes {
             vtag: request.query.vtag,
-            conditions: Conditions::parse(headers)?,
+            conditions: headers::conditions(headers)?,
             form: headers::sibling_form(headers),
         };
         self.gate.may_tell()?;
@@ -429,7 +429,7 @@ impl<C: Coordinator + 'static> Api<C> {
         let token = headers::token(headers)?;
         let repeats = headers::repeats(headers)?;
         let content_type = headers::content_type(headers)?;
-        let conditions = Conditions::parse(headers)?;
+        let conditions = headers::conditions(headers)?;
         let form = headers::sibling_form(headers);
         if request.query.returnbody {
             self.gate.may_tell()?;
@@ -443,7 +443,7 @@ impl<C: Coordinator + 'static> Api<C> {
         let request = Wanted { deadline: self.deadline(&request.query), ..request };
         let _permit = self.gate.enter(ONE)?;
         self.stats.of(Operation::Put).request_bytes.fetch_add(value.len() as u64, Relaxed);
-        let token = self.judged(&request, &conditions, token).await?;
+        let (token, conditions) = self.judged(&request, conditions, token).await?;
         let Wanted { bucket, key, query, deadline, restore } = request;
         let put = PutRequest {
             caller: Caller::Nobody,
@@ -458,6 +458,7 @@ impl<C: Coordinator + 'static> Api<C> {
             durability: query.durability,
             return_set: query.returnbody,
             repeats,
+            conditions,
             deadline,
         };
         match self.coordinator.put(put).await {
@@ -469,9 +470,9 @@ impl<C: Coordinator + 'static> Api<C> {
     async fn delete(&self, request: Wanted, headers: &HeaderMap) -> Result<Answer, Problem> {
         headers::means_what_is_done(headers)?;
         let token = headers::token(headers)?;
-        let conditions = Conditions::parse(headers)?;
+        let conditions = headers::conditions(headers)?;
         let _permit = self.gate.enter(ONE)?;
-        let token = self.judged(&request, &conditions, token).await?;
+        let (token, conditions) = self.judged(&request, conditions, token).await?;
         let Wanted { bucket, key, query, deadline, .. } = request;
         let delete = DeleteRequest {
             caller: Caller::Nobody,
@@ -481,6 +482,7 @@ impl<C: Coordinator + 'static> Api<C> {
             w: query.w,
             sloppy: query.sloppy,
             durability: query.durability,
+            conditions,
             deadline,
         };
         match self.coordinator.delete(delete).await {
@@ -489,29 +491,25 @@ impl<C: Coordinator + 'static> Api<C> {
         }
     }
 
-    /// Judges the conditions of a write; returns the token to write with.
+    /// The token and the conditions to write with. Those that cannot be atomic are judged here.
     async fn judged(
         &self,
         request: &Wanted,
-        conditions: &Conditions,
+        conditions: Conditions,
         token: Option<String>,
-    ) -> Result<Option<String>, Problem> {
-        if conditions.is_empty() {
-            return Ok(token);
+    ) -> Result<(Option<String>, Conditions), Problem> {
+        if conditions.is_empty() || !self.buckets.atomic(&request.bucket).is_off() {
+            return Ok((token, conditions));
         }
         let outcome = Box::pin(self.look(request, true)).await?;
         let tag = get::view(&outcome).etag().map(|etag| etag.to_string());
-        let failed = match conditions.judge(tag.as_deref()) {
-            Verdict::Hold => return Ok(token.or(outcome.token)),
-            Verdict::MatchFailed => "If-Match does not match the key's current ETag",
-            Verdict::NoneMatchFailed => "If-None-Match matches the key's current ETag",
+        let Some(reason) = conditions.failure(tag.as_deref()) else {
+            return Ok((token.or(outcome.token), Conditions::default()));
         };
-        let mut problem =
-            Problem::new(Code::PreconditionFailed, failed).with("may_be_stored", false);
-        if let Some(token) = &outcome.token {
-            problem = problem.header(headers::CONTEXT, token);
-        }
-        Err(problem)
+        Err(write::problem(
+            &RequestError::ConditionFailed { reason: reason.to_string(), token: outcome.token },
+            true,
+        ))
     }
 
     async fn look(&self, request: &Wanted, for_write: bool) -> Result<GetOutcome, Problem> {

@@ -29,8 +29,8 @@ use super::query::{self, Query};
 use super::{json, write};
 use crate::coordinator::batch::side_by_side;
 use crate::coordinator::{
-    Acks, Caller, Coordinator, DeleteRequest, GetOutcome, GetRequest, KeyOutcome, KeyRequest,
-    PutRequest,
+    Acks, Caller, Conditions, Coordinator, DeleteRequest, GetOutcome, GetRequest, KeyOutcome,
+    KeyRequest, PutRequest,
 };
 
 /// Most items of a batch.
@@ -197,21 +197,8 @@ impl Written<'_> {
         let unusable = |detail: String| Problem::new(Code::BadItem, detail);
         let fields: Fields =
             serde_json::from_str(self.0.get()).map_err(|error| unusable(error.to_string()))?;
-        let bucket = either("bucket", fields.bucket, fields.bucket_b64)?;
-        let bucket = bucket.ok_or_else(|| unusable("`bucket` is missing".into()))?;
-        if bucket.is_empty() || bucket.len() > BUCKET_MAX_BYTES {
-            let detail =
-                format!("the bucket name has {} bytes; 1 to 255 are allowed", bucket.len());
-            return Err(Problem::new(Code::BadBucket, detail));
-        }
-        let key = either("key", fields.key, fields.key_b64)?;
-        let key = key.ok_or_else(|| unusable("`key` or `key_b64` is missing".into()))?;
-        if key.is_empty() || key.len() > KEY_MAX_BYTES {
-            let code = if key.is_empty() { Code::EmptyKey } else { Code::KeyTooLong };
-            let detail =
-                format!("the key has {} bytes; 1 to {KEY_MAX_BYTES} are allowed", key.len());
-            return Err(Problem::new(code, detail));
-        }
+        let bucket = bucket(either("bucket", fields.bucket, fields.bucket_b64)?)?;
+        let key = key(either("key", fields.key, fields.key_b64)?)?;
         let value = either("value", fields.value, fields.value_b64)?;
         let life = life(fields.ttl.as_deref(), fields.expires_ms)?;
         let token = fields.context.map(token).transpose()?;
@@ -232,8 +219,17 @@ impl Written<'_> {
             }
             "delete" => {
                 let w = query.w;
-                let delete =
-                    DeleteRequest { caller, bucket, key, token, w, sloppy, durability, deadline };
+                let delete = DeleteRequest {
+                    caller,
+                    bucket,
+                    key,
+                    token,
+                    w,
+                    sloppy,
+                    durability,
+                    conditions: Conditions::default(),
+                    deadline,
+                };
                 Ok(KeyRequest::Delete(delete))
             }
             "put" => {
@@ -242,6 +238,7 @@ impl Written<'_> {
                 })?;
                 fits(&value, content_type.as_deref(), terms)?;
                 Ok(KeyRequest::Put(PutRequest {
+                    conditions: Conditions::default(),
                     caller,
                     bucket,
                     key,
@@ -263,6 +260,25 @@ impl Written<'_> {
             }
         }
     }
+}
+
+fn bucket(given: Option<Bytes>) -> Result<Bytes, Problem> {
+    let bucket = given.ok_or_else(|| Problem::new(Code::BadItem, "`bucket` is missing"))?;
+    if bucket.is_empty() || bucket.len() > BUCKET_MAX_BYTES {
+        let detail = format!("the bucket name has {} bytes; 1 to 255 are allowed", bucket.len());
+        return Err(Problem::new(Code::BadBucket, detail));
+    }
+    Ok(bucket)
+}
+
+fn key(given: Option<Bytes>) -> Result<Bytes, Problem> {
+    let key = given.ok_or_else(|| Problem::new(Code::BadItem, "`key` or `key_b64` is missing"))?;
+    if key.is_empty() || key.len() > KEY_MAX_BYTES {
+        let code = if key.is_empty() { Code::EmptyKey } else { Code::KeyTooLong };
+        let detail = format!("the key has {} bytes; 1 to {KEY_MAX_BYTES} are allowed", key.len());
+        return Err(Problem::new(code, detail));
+    }
+    Ok(key)
 }
 
 fn life(ttl: Option<&str>, expires_ms: Option<u64>) -> Result<Option<Life>, Problem> {

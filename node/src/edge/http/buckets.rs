@@ -14,7 +14,9 @@ use hyper::body::Body;
 use hyper::header::{HeaderValue, WWW_AUTHENTICATE};
 use hyper::http::request::Parts;
 use kvasir_core::admin_api::{BucketAnswer, BucketList};
-use kvasir_core::ring::{BucketName, BucketRefused, RestoreLock, RestoreRefused, SettingsChange};
+use kvasir_core::ring::{
+    Atomic, BucketName, BucketRefused, RestoreLock, RestoreRefused, SettingsChange,
+};
 use kvasir_core::usage::ClusterUsage;
 
 use super::body::{self, Budget};
@@ -29,6 +31,11 @@ const BODY_MAX_BYTES: usize = 4 * 1024;
 
 /// Bucket settings as the node keeps them. One per worker.
 pub trait Buckets {
+    /// Which writes of a bucket are atomic.
+    fn atomic(&self, bucket: &[u8]) -> Atomic {
+        let found = BucketName::new(bucket).and_then(|name| self.settings(name).ok());
+        found.map_or(Atomic::Off, |found| found.settings.atomic)
+    }
     /// What holds for one bucket, as this node knows it.
     ///
     /// # Errors

@@ -20,7 +20,9 @@ use super::limits::HttpLimits;
 use super::problem::{Code, Problem};
 use super::write;
 use crate::coordinator::batch::side_by_side;
-use crate::coordinator::{Caller, Coordinator, DeleteRequest, ListRequest, RequestError};
+use crate::coordinator::{
+    Caller, Conditions, Coordinator, DeleteRequest, ListRequest, RequestError,
+};
 
 /// Keys that are listed at a time. A bucket of at most so many records is small.
 pub const PAGE_KEYS: usize = 1_000;
@@ -86,6 +88,7 @@ pub async fn step(
         .await?;
     let deleted = side_by_side(page.keys, |listed| {
         coordinator.delete(DeleteRequest {
+            conditions: Conditions::default(),
             caller: Caller::Nobody,
             bucket: bucket.clone(),
             key: listed.key,

@@ -15,10 +15,10 @@ use kvasir_core::version::{Etag, Group, View, Vtag};
 use serde::Serialize;
 
 use super::content::{Answer, Content};
-use super::headers::{CONTEXT, Conditions, REPLICAS, SiblingForm, TTL, Verdict};
+use super::headers::{CONTEXT, REPLICAS, SiblingForm, TTL};
 use super::json;
 use super::problem::{Code, Problem};
-use crate::coordinator::{GetOutcome, Showing};
+use crate::coordinator::{Conditions, GetOutcome, Showing, Verdict};
 use kvasir_core::date::{http_date, rfc3339};
 
 /// So many has the answer with one value.

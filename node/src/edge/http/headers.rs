@@ -9,6 +9,7 @@ use hyper::header::{
 use kvasir_core::limits::{CONTENT_TYPE_MAX_BYTES, TOKEN_HEADER_MAX_BYTES};
 
 use super::problem::{Code, Problem};
+use crate::coordinator::{Conditions, Tags};
 
 /// The causal token, in requests and answers.
 pub const CONTEXT: HeaderName = HeaderName::from_static("x-kvasir-context");
@@ -108,67 +109,12 @@ fn single<'a>(
     }
 }
 
-/// What `If-Match` or `If-None-Match` names.
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Tags {
-    /// `*`: whatever is there.
-    Any,
-    /// Entity tags without their quotes; the flag says weak.
-    Listed(Vec<(String, bool)>),
-}
-
-/// Conditions of a request. Best effort: another write may come between the look and the effect,
-/// and is then kept as a sibling.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Conditions {
-    if_match: Option<Tags>,
-    if_none_match: Option<Tags>,
-}
-
-/// How conditions judge the present state of a key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
-    /// They hold.
-    Hold,
-    /// `If-Match` does not: 412.
-    MatchFailed,
-    /// `If-None-Match` does not: 304 for reads, 412 for writes.
-    NoneMatchFailed,
-}
-
-impl Conditions {
-    /// Reads both headers.
-    pub fn parse(headers: &HeaderMap) -> Result<Self, Problem> {
-        Ok(Self {
-            if_match: tags(headers, &IF_MATCH)?,
-            if_none_match: tags(headers, &IF_NONE_MATCH)?,
-        })
-    }
-
-    /// Whether there are none.
-    pub fn is_empty(&self) -> bool {
-        self.if_match.is_none() && self.if_none_match.is_none()
-    }
-
-    /// Judges the entity tag that a read shows now; none where nothing is shown.
-    pub fn judge(&self, shown: Option<&str>) -> Verdict {
-        // The tag of a list says its form behind that of what it lists.
-        let is = |tag: &str, shown: &str| tag.split('-').next() == shown.split('-').next();
-        let named = |tags: &Tags, weak_counts: bool| match (tags, shown) {
-            (_, None) => false,
-            (Tags::Any, Some(_)) => true,
-            (Tags::Listed(list), Some(shown)) => {
-                list.iter().any(|(tag, weak)| is(tag, shown) && (weak_counts || !weak))
-            }
-        };
-        if self.if_match.as_ref().is_some_and(|tags| !named(tags, false)) {
-            return Verdict::MatchFailed;
-        }
-        if self.if_none_match.as_ref().is_some_and(|tags| named(tags, true)) {
-            return Verdict::NoneMatchFailed;
-        }
-        Verdict::Hold
-    }
+/// Reads `If-Match` and `If-None-Match`.
+pub fn conditions(headers: &HeaderMap) -> Result<Conditions, Problem> {
+    Ok(Conditions {
+        if_match: tags(headers, &IF_MATCH)?,
+        if_none_match: tags(headers, &IF_NONE_MATCH)?,
+    })
 }
 
 fn tags(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tags>, Problem> {
@@ -278,6 +224,7 @@ fn quality(text: &str) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::coordinator::Verdict;
     use proptest::prelude::*;
 
     fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
@@ -353,7 +300,7 @@ mod tests {
     #[test]
     fn conditions_judge() {
         let judge = |name: &'static str, value: &str, shown: Option<&str>| {
-            Conditions::parse(&headers(&[(name, value)])).unwrap().judge(shown)
+            conditions(&headers(&[(name, value)])).unwrap().judge(shown)
         };
         assert_eq!(judge("if-match", "\"a\"", Some("a")), Verdict::Hold);
         assert_eq!(judge("if-match", "\"b\", \"a\"", Some("a")), Verdict::Hold);
@@ -366,9 +313,9 @@ mod tests {
         assert_eq!(judge("if-none-match", "*", Some("a")), Verdict::NoneMatchFailed);
         assert_eq!(judge("if-none-match", "W/\"a\"", Some("a")), Verdict::NoneMatchFailed);
         assert_eq!(judge("if-none-match", "\"b\"", Some("a")), Verdict::Hold);
-        assert!(Conditions::parse(&headers(&[])).unwrap().is_empty());
+        assert!(conditions(&headers(&[])).unwrap().is_empty());
         for bad in ["a", "", "\"a", "\"a\" \"b\"", "*, \"a\"", "w/\"a\""] {
-            let error = Conditions::parse(&headers(&[("if-match", bad)])).unwrap_err();
+            let error = conditions(&headers(&[("if-match", bad)])).unwrap_err();
             assert_eq!(error.code(), Code::BadHeader, "{bad}");
         }
     }
@@ -404,7 +351,7 @@ mod tests {
                 map.insert(name, value.clone());
             }
             let _ = (token(&map), content_type(&map), sibling_form(&map));
-            let _ = Conditions::parse(&map).map(|conditions| conditions.judge(Some("a")));
+            let _ = conditions(&map).map(|conditions| conditions.judge(Some("a")));
         }
     }
 }

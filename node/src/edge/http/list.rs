@@ -25,13 +25,14 @@ use tokio::time::Instant;
 
 use super::content::{Answer, Content};
 use super::get::{self, put_tag};
-use super::headers::{Conditions, REPLICAS, Verdict};
+use super::headers::REPLICAS;
 use super::problem::{Code, Problem};
 use super::query::Query;
 use super::stats::HttpStats;
 use super::write;
 use crate::coordinator::{
-    Caller, Coordinator, GetOutcome, ListPage, ListRequest, ListedKey, PAGE_KEYS_MAX,
+    Caller, Conditions, Coordinator, GetOutcome, ListPage, ListRequest, ListedKey, PAGE_KEYS_MAX,
+    Verdict,
 };
 use crate::edge::stats::Operation;
 use kvasir_core::date::rfc3339;

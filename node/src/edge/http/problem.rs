@@ -81,7 +81,7 @@ codes! {
     NoSuchSibling "no_such_sibling" 404 "No sibling of this key has this vtag."
         "Read the key without vtag to see its current siblings."
     BadSettings "bad_settings" 400 "The settings cannot be parsed."
-        "Send a JSON object with any of r, w, durability, sloppy, ttl (seconds or null) and mode."
+        "Send a JSON object with any of r, w, durability, sloppy, ttl (seconds or null), mode and atomic."
     TokenRequired "token_required" 401 "A bearer token is required."
         "Send `Authorization: Bearer TOKEN` with a user's token or the one in admin.token_file."
     TokenRefused "token_refused" 403 "The bearer token was refused."

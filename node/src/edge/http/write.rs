@@ -2,14 +2,14 @@
 
 use std::fmt::Write as _;
 
-use hyper::header::HeaderValue;
+use hyper::header::{ETAG, HeaderValue};
 use hyper::{HeaderMap, Response, StatusCode};
 
 use super::content::{Answer, Content};
 use super::get::{self, Wishes};
-use super::headers::{ACKS, CONTEXT, Conditions, SiblingForm};
+use super::headers::{ACKS, CONTEXT, SiblingForm};
 use super::problem::{Code, Problem};
-use crate::coordinator::{Acks, DeleteOutcome, Durability, PutOutcome, RequestError};
+use crate::coordinator::{Acks, Conditions, DeleteOutcome, Durability, PutOutcome, RequestError};
 
 /// The answer to a put: 204, or what is stored now where the client asked for it. Several siblings
 /// are always shown then, as JSON where the client takes neither form: the write was applied, and
@@ -22,7 +22,15 @@ pub fn put_answer(outcome: &PutOutcome, form: SiblingForm) -> Answer {
             let wishes = Wishes { vtag: None, conditions: Conditions::default(), form };
             get::answer(returned, &wishes)
         }
-        None => no_content(&outcome.token),
+        None => {
+            let mut answer = no_content(&outcome.token);
+            let etag = outcome
+                .etag
+                .as_ref()
+                .and_then(|etag| HeaderValue::try_from(format!("\"{etag}\"")).ok());
+            answer.headers_mut().extend(etag.map(|etag| (ETAG, etag)));
+            answer
+        }
     };
     put_acks(answer.headers_mut(), &outcome.acks);
     answer
@@ -77,7 +85,10 @@ pub fn acks_text(acks: &Acks) -> String {
 /// write may be stored.
 pub fn problem(error: &RequestError, is_write: bool) -> Problem {
     let code = match error {
-        RequestError::QuorumNotReached { .. } => Code::QuorumNotReached,
+        RequestError::QuorumNotReached { .. } | RequestError::NoMajority { .. } => {
+            Code::QuorumNotReached
+        }
+        RequestError::ConditionFailed { .. } => Code::PreconditionFailed,
         RequestError::Deadline { .. } => Code::Deadline,
         RequestError::Overloaded { .. } => Code::Overloaded,
         RequestError::BadToken { .. } => Code::BadContext,
@@ -105,6 +116,10 @@ pub fn problem(error: &RequestError, is_write: bool) -> Problem {
             let names: Vec<String> = short.iter().map(|one| one.datacenter.clone()).collect();
             if names.is_empty() { problem } else { problem.with("data_centers", names) }
         }
+        RequestError::NoMajority { acks, required, .. } => {
+            problem.with("acks", *acks).with("required", *required)
+        }
+        RequestError::ConditionFailed { token: Some(token), .. } => problem.header(CONTEXT, token),
         RequestError::Overloaded { retry_after_ms } => problem.retry_after_ms(*retry_after_ms),
         RequestError::NotFormed | RequestError::NotServing { .. } | RequestError::Moved { .. } => {
             problem.retry_after_ms(1_000)

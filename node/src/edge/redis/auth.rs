@@ -119,6 +119,11 @@ impl Caller {
         access.shows(self.shown.as_deref(), &self.remote, &bucket(database))
     }
 
+    /// The same for writing.
+    pub fn may_write(&self, access: &Access, database: u8) -> bool {
+        access.allows(self.shown.as_deref(), &self.remote, &bucket(database), Rights::WRITE)
+    }
+
     /// `ACL WHOAMI`.
     pub fn name(&self, access: &Access) -> Answer {
         if access.is_open() {
@@ -133,7 +138,8 @@ impl Caller {
 pub fn rights(planned: &Planned) -> Rights {
     planned.steps.iter().fold(Rights::NONE, |all, (_, step)| {
         all | match step.what {
-            What::Look | What::Parts(..) => Rights::READ,
+            What::Look | What::Parts(..) | What::Watch | What::Unchanged(_) => Rights::READ,
+            What::Script(ref script) if !script.may_write => Rights::READ,
             _ if step.shows || step.only != Only::Always => Rights::READ | Rights::WRITE,
             _ => Rights::WRITE,
         }

@@ -1,14 +1,15 @@
 //! Groups the concurrent Redis commands of a worker's clients by key.
 //!
 //! The commands on one key are applied in order as one write, whichever client sent them, so a hot key costs one quorum
-//! round per batch. Each client gets its replies as soon as its own keys are done.
+//! round per batch. Each client gets its replies as soon as its own keys are done. Only a client's
+//! atomic commands stay apart, so that the plain ones of others do not need a majority with them.
 //!
 //! A value counts towards the memory limit for unread replies as soon as it is read. At the limit,
 //! the value is dropped and its command rejected, so a batch uses no more memory than separate
 //! requests.
 
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -40,8 +41,8 @@ struct Batch {
     keys: Vec<(Bytes, Few<Step>)>,
     /// For each key, which steps of which commands that is.
     origins: Vec<Few<Origin>>,
-    /// Where a key stands in both.
-    places: HashMap<Bytes, usize>,
+    /// Where a key stands in both: for all clients, or for one whose commands on it are atomic.
+    places: HashMap<(Bytes, Option<usize>), usize>,
     clients: Vec<Client>,
 }
 
@@ -79,11 +80,11 @@ impl<C: Coordinator + 'static> Gather<C> {
     }
 
     /// Runs commands that a client sent together; one answer for each. What they show is counted in `shown`. What was begun
-    /// goes on when nobody waits any more.
+    /// goes on when nobody waits any more. The commands come with the keys on which they are atomic.
     pub async fn run(
         self: &Rc<Self>,
         bucket: &Bytes,
-        commands: Vec<Planned>,
+        commands: (Vec<Planned>, HashSet<Bytes>),
         permit: Permit,
         (deadline, shown): (Instant, &Rc<Unread>),
     ) -> Vec<Answer> {
@@ -131,7 +132,7 @@ impl<C: Coordinator + 'static> batcher::Batch for Pending<C> {
 }
 
 impl Batch {
-    fn add(&mut self, commands: Vec<Planned>, mut sender: Client) {
+    fn add(&mut self, (commands, atomic): (Vec<Planned>, HashSet<Bytes>), mut sender: Client) {
         let client = self.clients.len();
         sender.commands.reserve_exact(commands.len());
         if client == 1 {
@@ -146,7 +147,8 @@ impl Batch {
             let told = steps.iter().map(|_| None).collect();
             sender.commands.push(Command { answer, writes, told, failed: None });
             for (number, (key, step)) in steps.into_iter().enumerate() {
-                let at = *self.places.entry(key).or_insert_with_key(|key| {
+                let apart = atomic.contains(&key).then_some(client);
+                let at = *self.places.entry((key, apart)).or_insert_with_key(|(key, _)| {
                     self.keys.push((key.clone(), Few::new()));
                     self.origins.push(Few::new());
                     self.keys.len() - 1
@@ -252,7 +254,7 @@ mod tests {
             words.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         match find(&args[0]).expect("a command").run {
             Run::Keys(plan) => plan(&args, 0).unwrap_or_else(|why| panic!("{words}: {why:?}")),
-            Run::Session => panic!("{words} has no keys"),
+            Run::Session | Run::Script => panic!("{words} has no keys"),
         }
     }
 
@@ -268,7 +270,7 @@ mod tests {
         let permit = gate.enter(several(4)).expect("nothing is in work");
         let mut batch = Batch::default();
         let commands = ["GET a", "GET b", "GETDEL c", "EXISTS d"].map(planned).into();
-        batch.add(commands, Client::new(shown.clone(), (reply, permit)));
+        batch.add((commands, HashSet::new()), Client::new(shown.clone(), (reply, permit)));
         for ((_, steps), origins) in batch.keys.iter().zip(&batch.origins) {
             let value = steps[0].shows.then(|| Bytes::from(vec![b'v'; 1_000]));
             let told = Told { present: true, value, done: true, length: 1_000, ..Told::default() };

@@ -261,6 +261,8 @@ fn escaped(rest: &[u8]) -> (u8, &[u8]) {
 pub enum Answer {
     /// A short word, as `OK`.
     Word(&'static str),
+    /// The same from a script.
+    Status(String),
     /// Something went wrong: a code in capitals, and what.
     Error(String),
     /// A whole number.
@@ -269,6 +271,8 @@ pub enum Answer {
     Bytes(Bytes),
     /// There is nothing.
     Nothing,
+    /// The same in the place of a list.
+    NoList,
     /// Several.
     List(Vec<Answer>),
     /// Several that are all different, in no order; a list before RESP3.
@@ -299,6 +303,7 @@ impl Answer {
         match self {
             Self::Word(word) => put_line(out, "+", word),
             // A line ends where it ends.
+            Self::Status(text) => put_line(out, "+", &text.replace(['\r', '\n'], " ")),
             Self::Error(what) => put_line(out, "-", &what.replace(['\r', '\n'], " ")),
             Self::Number(number) => put_number(out, b':', *number),
             Self::Bytes(bytes) => {
@@ -307,6 +312,7 @@ impl Answer {
                 out.extend_from_slice(b"\r\n");
             }
             Self::Nothing => out.extend_from_slice(if resp3 { b"_\r\n" } else { b"$-1\r\n" }),
+            Self::NoList => out.extend_from_slice(if resp3 { b"_\r\n" } else { b"*-1\r\n" }),
             Self::List(list) | Self::Set(list) => {
                 let is_set = resp3 && matches!(self, Self::Set(_));
                 mark(if is_set { b'~' } else { b'*' }, list.len());

@@ -1,6 +1,7 @@
 //! A parsed command: its steps on keys, and how their results become a reply.
 
 use bytes::Bytes;
+use kvasir_core::limits::KEY_MAX_BYTES;
 use kvasir_core::version::{Only, Step, Told, What, Wrong, number::integer as whole};
 
 use super::codec::Answer;
@@ -12,6 +13,24 @@ pub struct Planned {
     pub steps: Few<(Bytes, Step)>,
     /// The answer, of as many as there are steps.
     pub answer: Box<dyn FnOnce(Few<Told>) -> Answer>,
+}
+
+impl Planned {
+    /// The refusal of a command whose key or value is too long.
+    pub(super) fn exceeds(&self, value_max_bytes: usize) -> Option<Answer> {
+        let too_long = |value: &Bytes| value.len() > value_max_bytes;
+        self.steps.iter().find_map(|(key, step)| {
+            if !(1..=KEY_MAX_BYTES).contains(&key.len()) {
+                return Some(Answer::Error(format!("ERR a key must be 1 to {KEY_MAX_BYTES} bytes")));
+            }
+            let exceeds = match &step.what {
+                What::Set(value, _) | What::Write(_, value) | What::NewField(_, value) => too_long(value),
+                What::Fields(fields) => fields.iter().any(|(_, value)| too_long(value)),
+                _ => false,
+            };
+            exceeds.then(|| Answer::Error(format!("ERR value exceeds the limit of {value_max_bytes} bytes. try: raise http.value_max_bytes")))
+        })
+    }
 }
 
 pub(super) type Understood = Result<Planned, Answer>;

@@ -166,3 +166,9 @@ pub fn config(args: &[Bytes], value_max_bytes: usize) -> Answer {
         _ => Answer::Error("ERR unknown subcommand. Try CONFIG GET".to_string()),
     }
 }
+
+/// `TIME`.
+pub fn time(now_ms: u64) -> Answer {
+    let parts = [now_ms / 1_000, now_ms % 1_000 * 1_000];
+    Answer::List(parts.iter().map(|part| Answer::text(part.to_string())).collect())
+}

@@ -7,6 +7,8 @@
 //! authenticates it, [`info`] describes the server, [`scan`] iterates over keys, and [`server`]
 //! accepts connections.
 //!
+//! `script` and `watch` make the steps of atomic transactions, and [`lua`] runs a script for the coordinator.
+//!
 //! Database n is the bucket `redis-n`, created on first use. `docs/reference/redis.md` gives each
 //! command's guarantees.
 
@@ -21,9 +23,11 @@ pub mod hash;
 pub mod info;
 pub mod introspection;
 pub mod keys;
+pub mod lua;
 pub mod reply_buffer;
 pub mod run;
 pub mod scan;
+mod script;
 pub mod server;
 pub mod session;
 pub mod set;
@@ -31,6 +35,7 @@ pub mod stats;
 pub mod table;
 pub mod ttl;
 pub mod unsupported;
+mod watch;
 
 #[cfg(test)]
 mod tests;

@@ -1,14 +1,13 @@
 //! What the port of a worker works with: whether there is room for commands, whether their database is there, and who runs
 //! them ([`super::batching`]).
 
+use std::collections::HashSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvasir_core::limits::KEY_MAX_BYTES;
 use kvasir_core::ring::{BucketName, DATABASES, Mode, SettingsChange};
-use kvasir_core::version::What;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -16,9 +15,10 @@ use super::batching::Gather;
 use super::codec::Answer;
 use super::command::Planned;
 use super::info::About;
+use super::lua::Lua;
 use super::stats::RedisStats;
 use crate::backpressure::{Permit, Unread};
-use crate::coordinator::{Coordinator, RequestError};
+use crate::coordinator::{Coordinator, RequestError, ScriptCache};
 use crate::edge::access::Access;
 use crate::edge::admission::{Gate, TurnedAway, several};
 use crate::edge::http::body::Budget;
@@ -40,6 +40,8 @@ pub struct Port<C> {
     pub known: std::cell::Cell<u16>,
     /// Held by whoever has a database made.
     pub making: Mutex<()>,
+    pub lua: Rc<Lua>,
+    pub scripts: Arc<ScriptCache>,
     /// How long a command may take.
     pub timeout: Duration,
     /// Largest value.
@@ -96,12 +98,6 @@ impl From<RequestError> for Answer {
         };
         Self::Error(format!("{code} {error}"))
     }
-}
-
-fn too_long(most: usize) -> Option<Answer> {
-    Some(Answer::Error(format!(
-        "ERR value exceeds the limit of {most} bytes. try: raise http.value_max_bytes"
-    )))
 }
 
 impl<C: Coordinator + 'static> Port<C> {
@@ -174,7 +170,7 @@ impl<C: Coordinator + 'static> Port<C> {
         };
         let (count, mut refused, mut number) = (commands.len(), Vec::new(), 0);
         commands.retain(|command| {
-            let why = self.refused(command).map(|why| (number, why));
+            let why = self.refused(&bucket, command).map(|why| (number, why));
             let is_possible = why.is_none();
             refused.extend(why);
             number += 1;
@@ -186,7 +182,8 @@ impl<C: Coordinator + 'static> Port<C> {
             Sent::Transaction => Vec::new(),
         };
         if !commands.is_empty() {
-            let later = self.gather.run(&bucket, commands, permit, within).await;
+            let atomic = self.atomic_keys(&bucket, &commands);
+            let later = self.gather.run(&bucket, (commands, atomic), permit, within).await;
             answers =
                 if answers.is_empty() { later } else { answers.into_iter().chain(later).collect() };
         }
@@ -239,6 +236,17 @@ impl<C: Coordinator + 'static> Port<C> {
         commands.drain(..whole).map(answer).collect()
     }
 
+    /// The keys on which these commands are atomic.
+    fn atomic_keys(&self, bucket: &[u8], commands: &[Planned]) -> HashSet<Bytes> {
+        let steps = commands.iter().flat_map(|command| &command.steps);
+        let mut keys =
+            steps.filter(|(_, step)| step.is_conditional()).map(|(key, _)| key.clone()).peekable();
+        match keys.peek().is_some() && !self.buckets.atomic(bucket).is_off() {
+            true => keys.collect(),
+            false => HashSet::new(),
+        }
+    }
+
     /// Takes commands on, if there is room for them.
     async fn admit(&self, database: u8, commands: &[Planned]) -> Result<(Bytes, Permit), Answer> {
         let bucket = self.prepare(database).await?;
@@ -250,21 +258,24 @@ impl<C: Coordinator + 'static> Port<C> {
     }
 
     /// Why a command cannot be, if it cannot.
-    fn refused(&self, command: &Planned) -> Option<Answer> {
-        let most = self.value_max_bytes;
-        command.steps.iter().find_map(|(key, step)| match &step.what {
-            _ if !(1..=KEY_MAX_BYTES).contains(&key.len()) => {
-                Some(Answer::Error(format!("ERR a key must be 1 to {KEY_MAX_BYTES} bytes")))
-            }
-            What::Set(value, _) | What::Write(_, value) | What::NewField(_, value)
-                if value.len() > most =>
-            {
-                too_long(most)
-            }
-            What::Fields(fields) if fields.iter().any(|(_, value)| value.len() > most) => {
-                too_long(most)
-            }
-            _ => None,
-        })
+    fn refused(&self, bucket: &[u8], command: &Planned) -> Option<Answer> {
+        let only_atomic = command.steps.iter().any(|(_, step)| step.what.is_only_atomic());
+        only_atomic
+            .then(|| self.needs_atomic(bucket).err())
+            .flatten()
+            .or_else(|| command.exceeds(self.value_max_bytes))
+    }
+
+    /// # Errors
+    /// The bucket has no atomic operations.
+    pub fn needs_atomic(&self, bucket: &[u8]) -> Result<(), Answer> {
+        if !self.buckets.atomic(bucket).is_off() {
+            return Ok(());
+        }
+        let bucket = String::from_utf8_lossy(bucket);
+        Err(Answer::Error(format!(
+            "ERR WATCH and scripts need atomic operations, which are off in this database. try: kvasir bucket set \
+             {bucket} --atomic conditional"
+        )))
     }
 }

@@ -131,6 +131,7 @@ impl Drop for PipelineStats<'_> {
 pub(super) fn key_operation(command: &Planned) -> Operation {
     match command.steps.iter().map(|(_, step)| &step.what).find(|what| !what.looks()) {
         None => Operation::Get,
+        Some(What::Watch) => Operation::Get,
         Some(What::Delete) => Operation::Delete,
         Some(_) => Operation::Put,
     }

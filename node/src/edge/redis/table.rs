@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 
 use super::codec::Answer;
-use super::command::Planned;
+use super::command::{Planned, integer};
 use super::{counters, hash, introspection, keys, set, ttl};
 
 /// Who runs a command.
@@ -14,6 +14,8 @@ use super::{counters, hash, introspection, keys, set, ttl};
 pub enum Run {
     /// It is made of steps on keys.
     Keys(fn(&[Bytes], u64) -> Result<Planned, Answer>),
+    /// It runs a Lua script.
+    Script,
     /// It is about the connection, the server or all keys.
     Session,
 }
@@ -41,7 +43,11 @@ impl Command {
 
     /// Its keys in a command line.
     pub fn keys_of<'a>(&self, args: &'a [Bytes]) -> Vec<&'a Bytes> {
-        let (first, last, step) = self.keys;
+        let declared = || args.get(2).and_then(|count| integer(count).ok()).unwrap_or(0);
+        let (first, last, step) = match self.run {
+            Run::Script => (3, 2 + declared().clamp(0, args.len() as i64), 1),
+            _ => self.keys,
+        };
         let last = if last < 0 { args.len() as i64 + last } else { last };
         let places = (first..=last).step_by(step.max(1) as usize);
         places.filter(|_| first > 0).filter_map(|at| args.get(at as usize)).collect()
@@ -78,6 +84,10 @@ commands! {
     "del" -2 "write" ALL Run::Keys(keys::del);
     "discard" 1 "" NONE Run::Session;
     "echo" 2 "" NONE Run::Session;
+    "eval" -3 "" NONE Run::Script;
+    "eval_ro" -3 "readonly" NONE Run::Script;
+    "evalsha" -3 "" NONE Run::Script;
+    "evalsha_ro" -3 "readonly" NONE Run::Script;
     "exec" 1 "" NONE Run::Session;
     "exists" -2 "readonly" ALL Run::Keys(keys::exists);
     "expire" -3 "write" ONE Run::Keys(ttl::expire);
@@ -159,6 +169,7 @@ commands! {
     "type" 2 "readonly" ONE Run::Keys(keys::kind);
     "unlink" -2 "write" ALL Run::Keys(keys::del);
     "unwatch" 1 "" NONE Run::Session;
+    "watch" -2 "" ALL Run::Session;
 }
 
 static BY_NAME: LazyLock<BTreeMap<u128, &'static Command>> = LazyLock::new(|| {
@@ -191,6 +202,7 @@ mod tests {
             ("mset a 1 b 2", "a b"),
             ("Del a b c", "a b c"),
             ("object encoding a", "a"),
+            ("eval source 1 a b", "a"),
             ("ping", ""),
         ] {
             let args = words(line);

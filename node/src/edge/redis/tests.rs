@@ -15,8 +15,8 @@ use kvasir_core::admin_api::{BucketAnswer, BucketList};
 use kvasir_core::id::NodeId;
 
 use kvasir_core::merkle::Node;
-use kvasir_core::ring::{BucketName, RestoreLock, SettingsChange};
-use kvasir_core::version::{Step, Told};
+use kvasir_core::ring::{Atomic, BucketName, RestoreLock, SettingsChange};
+use kvasir_core::version::{Step, Told, What};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter};
 use tokio::sync::{Mutex, watch};
 use tokio::task::LocalSet;
@@ -24,14 +24,15 @@ use tokio::time::Instant;
 
 use super::batching::Gather;
 use super::info::About;
+use super::lua::Lua;
 use super::reply_buffer::Out;
 use super::run::Port;
 use super::server::{Limits, Server};
 use super::session::Session;
 use crate::backpressure::{Pressure, PressureStats, Share, Shares};
 use crate::coordinator::{
-    Coordinator, DeleteOutcome, DeleteRequest, GetOutcome, GetRequest, KeysRequest, ListPage,
-    ListRequest, PutOutcome, PutRequest, RequestError, Tell,
+    Coordinator, DeleteOutcome, DeleteRequest, GetOutcome, GetRequest, Interpreter, KeysRequest,
+    ListPage, ListRequest, PutOutcome, PutRequest, RequestError, Tell,
 };
 use crate::edge::access::Access;
 use crate::edge::access::failures::Port as Of;
@@ -73,8 +74,18 @@ impl Coordinator for Empty {
     fn keys<'a>(&'a self, request: KeysRequest, tell: Tell<'a>) -> LocalBoxFuture<'a, ()> {
         let told = Told { done: true, ..Told::default() };
         async move {
-            for (number, (_, steps)) in request.keys.iter().enumerate() {
-                tell(number, Ok(vec![told.clone(); steps.len()].into()));
+            for (number, (key, steps)) in request.keys.iter().enumerate() {
+                let take = |step: &Step| match &step.what {
+                    What::Script(script) => {
+                        let reply = Lua::new(1_000).run(script, key, 0, &mut |_| told.clone());
+                        Told {
+                            value: Some(reply.unwrap_or_else(|aborted| aborted)),
+                            ..told.clone()
+                        }
+                    }
+                    _ => told.clone(),
+                };
+                tell(number, Ok(steps.iter().map(take).collect()));
             }
         }
         .boxed_local()
@@ -90,6 +101,10 @@ impl Coordinator for Empty {
 }
 
 impl Buckets for Empty {
+    fn atomic(&self, _: &[u8]) -> Atomic {
+        Atomic::Conditional
+    }
+
     fn clear(&self, _: BucketName) -> LocalBoxFuture<'_, Result<u64, SettingsError>> {
         async { Err(SettingsError::NotFormed) }.boxed_local()
     }
@@ -136,6 +151,8 @@ fn port(rules: Option<Rules>) -> Port<Empty> {
         buckets: Rc::new(Empty),
         known: Cell::new(u16::MAX),
         making: Mutex::default(),
+        lua: Rc::new(Lua::new(1_000)),
+        scripts: Arc::default(),
         timeout: Duration::from_secs(5),
         value_max_bytes: 1_000,
         budget: Budget::new(1 << 20, Arc::default()),
@@ -233,6 +250,41 @@ fn without_an_access_file_nobody_is_asked() {
             ("HELLO 2 AUTH default x", "*14"),
             ("ACL WHOAMI", "$7\r\ndefault"),
             ("ACL LIST", "-ERR ACL is not supported"),
+        ])
+        .await;
+    });
+}
+
+#[test]
+fn a_script_has_the_rights_of_its_caller() {
+    run(async {
+        let mut talk = Talk::new(Some(rules("s", User::default())));
+        let (read, write) = (
+            "EVAL return(redis.call('GET',KEYS[1])) 1 a",
+            "EVAL return(redis.call('SET',KEYS[1],1)) 1 a",
+        );
+        let large =
+            format!("EVAL return(redis.call('SET',KEYS[1],ARGV[1])) 1 a {}", "v".repeat(1_001));
+        talk.says(&[
+            (read, FIRST),
+            ("EVAL return(1) 0", FIRST),
+            ("SCRIPT LOAD return(1)", FIRST),
+            ("WATCH a", FIRST),
+            ("AUTH kv1.shop.s", "+OK"),
+            (write, "+OK"),
+            (&large, "-ERR value exceeds the limit"),
+            ("EVAL #!lua\tflags=no-writes\nreturn(redis.call('SET',KEYS[1],1)) 1 a", "-NOPERM"),
+            (
+                &format!("MULTI; SELECT 1; {write}; EXEC"),
+                "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n-NOPERM",
+            ),
+            (read, "$-1"),
+            (write, "-NOPERM this script may not write"),
+            ("SELECT 2", "+OK"),
+            (read, "-NOPERM"),
+            ("WATCH a", "-NOPERM"),
+            ("SELECT 0; AUTH kv1.log.s", "+OK\r\n+OK"),
+            (read, "-NOPERM"),
         ])
         .await;
     });

@@ -3,10 +3,6 @@
 /// Groups of commands, and why they are refused.
 const GROUPS: &[(&str, &str)] = &[
     (
-        "watch",
-        "optimistic locking needs a leader, and Kvasir has none. try: keep related data in one key",
-    ),
-    (
         "pfadd pfcount pfmerge pfdebug pfselftest setbit getbit bitcount bitop bitpos bitfield bitfield_ro",
         "Kvasir has no bitmaps or HyperLogLog. try: a set, or separate counters",
     ),
@@ -22,9 +18,8 @@ const GROUPS: &[(&str, &str)] = &[
          Kvasir has none. try: a message queue or a leader-based database",
     ),
     (
-        "eval evalsha eval_ro evalsha_ro fcall fcall_ro script function",
-        "scripts need atomic execution, which Kvasir does not provide. try: individual commands, \
-         or a transaction on one key",
+        "fcall fcall_ro function",
+        "Kvasir has no function libraries. try: EVAL with a script on one key",
     ),
     (
         "subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe publish spublish pubsub monitor",

@@ -1,27 +1,17 @@
 //! A partition, both sides count, and the sum is right after it.
 
 use std::collections::BTreeSet;
-use std::io;
-use std::time::Duration;
 
 use hyper::Method;
-use kvasir_client::{Dial, Wire};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::time::{Instant, sleep, timeout};
 
 use super::super::cluster::Cluster;
 use super::super::{heal, part, tell};
-use super::{ask, expect, first, two_owners, went_otherwise};
+use super::redis::{DATABASE, show};
+use super::{ask, expect, first, two_owners};
 use crate::failure::Failure;
 
-/// The last database of Redis clients, where the story disturbs nobody.
-const DATABASE: u8 = 15;
 /// What is counted.
 const KEY: &str = "lesson:visits";
-/// Longest that a side may take to notice who is gone, and nodes to hand back what they kept for others.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Pause between two questions.
-const PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) async fn tell_of(cluster: &mut Cluster) -> Result<(), Failure> {
     let copies = usize::from(cluster.shape.n * cluster.shape.datacenters);
@@ -65,62 +55,6 @@ fn halves(all: &BTreeSet<usize>, one: usize, other: usize) -> [BTreeSet<usize>; 
         sides[turn % 2].insert(*number);
     }
     sides
-}
-
-/// Sends a command to the Redis port of one node until it answers as it should, and shows both. That is safe for an
-/// increment: it is answered by an error that says whether anything was stored.
-async fn show(
-    cluster: &Cluster,
-    number: usize,
-    command: &str,
-    is_good: impl Fn(&str) -> bool,
-) -> Result<(), Failure> {
-    let plan = &cluster.nodes[number].plan;
-    let Some(port) = plan.redis else {
-        let what = format!("node {number} has no port for Redis clients");
-        return Err(Failure::usage(what, "start the cluster with a lower --base-port"));
-    };
-    let credentials = plan.credentials();
-    let wire = Wire(credentials.tls()?);
-    let ca = credentials.ca.map(|ca| format!(" --tls --cacert '{}'", ca.display()));
-    tell(&format!("   $ redis-cli{} -p {port} -n {DATABASE} {command}", ca.unwrap_or_default()));
-    let until = Instant::now() + PATIENCE;
-    loop {
-        let answer = timeout(PATIENCE, say(&wire, port, cluster.token()?, command)).await;
-        let answer = answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        let answer = answer.unwrap_or_else(|error| error.to_string());
-        if is_good(&answer) {
-            tell(&format!("   {answer}"));
-            return Ok(());
-        }
-        let again = answer.starts_with("-TRYAGAIN") || answer.parse::<i64>().is_ok();
-        if !again || Instant::now() >= until {
-            return Err(went_otherwise(&format!("node {number} replied `{answer}`")));
-        }
-        sleep(PAUSE).await;
-    }
-}
-
-/// What a node answers to a command: a number, a text of one line, or an error. That needs no client library.
-async fn say(wire: &Wire, port: u16, token: Option<String>, command: &str) -> io::Result<String> {
-    let mut stream = BufReader::new(wire.dial(&format!("127.0.0.1:{port}")).await?);
-    if let Some(token) = token {
-        stream.write_all(format!("AUTH {token}\r\n").as_bytes()).await?;
-        stream.flush().await?;
-        // If it is refused, so is the command.
-        stream.read_line(&mut String::new()).await?;
-    }
-    stream.write_all(format!("SELECT {DATABASE}\r\n{command}\r\n").as_bytes()).await?;
-    stream.flush().await?;
-    let mut lines = stream.lines();
-    let mut line = async || lines.next_line().await?.ok_or(io::ErrorKind::UnexpectedEof.into());
-    let selected: String = line().await?;
-    let answer: String = if selected.starts_with('+') { line().await? } else { selected };
-    match answer.as_bytes().first() {
-        Some(b'$') if answer != "$-1" => line().await,
-        Some(b':' | b'+') => Ok(answer[1..].to_owned()),
-        _ => Ok(answer),
-    }
 }
 
 #[cfg(test)]

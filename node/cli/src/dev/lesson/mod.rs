@@ -1,6 +1,8 @@
 //! Guided scenarios for `kvasir dev`. Each step is a request that the user can repeat.
 
 mod counters;
+mod lock;
+mod redis;
 mod siblings;
 
 use std::collections::BTreeSet;
@@ -33,6 +35,7 @@ pub(super) async fn play(cluster: &mut Cluster, lesson: Lesson) -> Result<(), Fa
     let told = match lesson {
         Lesson::Siblings => siblings::tell_of(cluster).await,
         Lesson::Counters => counters::tell_of(cluster).await,
+        Lesson::Lock => lock::tell_of(cluster).await,
     };
     if !cluster.links().are_whole() {
         heal(cluster).await?;

@@ -147,7 +147,7 @@ impl Coordinator for Memory {
             let name = (request.bucket, request.key);
             let token = self.write(name.clone(), seen, sibling);
             let returned = request.return_set.then(|| self.look(&name));
-            Ok(PutOutcome { token, acks: acks(), returned })
+            Ok(PutOutcome { token, acks: acks(), returned, etag: None })
         }
         .boxed_local()
     }

@@ -1,4 +1,6 @@
-//! One client: which database and version of the protocol it chose, and its open transaction.
+//! One client: which database and version of the protocol it chose, its open transaction and the key that it watches.
+
+mod transaction;
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,8 +17,8 @@ use super::reply_buffer::Out;
 use super::run::{Port, Sent};
 use super::stats::{PipelineStats, key_operation, session_operation};
 use super::table::{Command, Run, find};
+use super::watch::Watch;
 use super::{info, unsupported};
-use crate::backpressure::Unread;
 use crate::coordinator::Coordinator;
 use crate::edge::access::Access;
 use crate::edge::http::body::Taken;
@@ -40,6 +42,12 @@ enum Queued {
     Wrong(Answer),
 }
 
+/// A script may have to be fetched first.
+enum Understood {
+    Ready(Queued),
+    Script(&'static str),
+}
+
 impl Queued {
     fn operation(&self) -> Operation {
         match self {
@@ -61,6 +69,7 @@ pub struct Session {
     queue: Option<Vec<(Queued, Taken)>>,
     /// A command of the transaction was refused.
     void: bool,
+    watch: Option<Watch>,
     /// The client said that it goes.
     pub ends: bool,
 }
@@ -77,7 +86,17 @@ impl Session {
 
     fn of(id: u64, caller: Caller) -> Self {
         let (name, queue) = (Bytes::new(), None);
-        Self { id, caller, resp3: false, database: 0, name, queue, void: false, ends: false }
+        Self {
+            id,
+            caller,
+            resp3: false,
+            database: 0,
+            name,
+            queue,
+            void: false,
+            watch: None,
+            ends: false,
+        }
     }
 
     /// Answers commands that came together, in their order.
@@ -90,12 +109,19 @@ impl Session {
         let stats = &mut PipelineStats::start(&port.stats, commands.len());
         let mut together = Vec::with_capacity(commands.len());
         for args in commands {
-            let understood = self.understand(port, &args);
+            let understood = match self.understand(port, &args) {
+                Ok(Understood::Script(command)) => Box::pin(self.eval(port, command, &args)).await,
+                Ok(Understood::Ready(queued)) => Ok(queued),
+                Err(answer) => Err(answer),
+            };
             let operation = understood.as_ref().map_or(Operation::Other, Queued::operation);
             stats.received(operation, &args);
             match understood {
                 Ok(Queued::Keys(_, planned)) if self.queue.is_none() => {
-                    together.push(planned);
+                    together.push(match &self.watch {
+                        Some(watch) => watch.follow(self.database, planned),
+                        None => planned,
+                    });
                     continue;
                 }
                 Ok(_) | Err(_) => self.run(port, &mut together, out, stats).await,
@@ -173,7 +199,7 @@ impl Session {
         &self,
         port: &Port<C>,
         args: &[Bytes],
-    ) -> Result<Queued, Answer> {
+    ) -> Result<Understood, Answer> {
         let Some(name) = args.first() else {
             let most = port.value_max_bytes;
             return Err(error(format!(
@@ -186,17 +212,35 @@ impl Session {
             let name = command.name;
             return Err(error(format!("ERR wrong number of arguments for '{name}' command")));
         }
-        match command.run {
-            Run::Keys(plan) => Ok(match plan(args, (port.wall_ms)()) {
+        Ok(Understood::Ready(match command.run {
+            Run::Keys(plan) => match plan(args, (port.wall_ms)()) {
                 Ok(planned) => {
                     self.may(port, command.name, &planned)?;
-
                     Queued::Keys(command.name, planned)
                 }
                 Err(answer) => Queued::Wrong(answer),
-            }),
-            Run::Session => Ok(Queued::Session(args.to_vec())),
+            },
+            Run::Script => return Ok(Understood::Script(command.name)),
+            Run::Session => Queued::Session(args.to_vec()),
+        }))
+    }
+
+    /// A script needs the right to read, and writes only if its user may.
+    async fn eval<C: Coordinator + 'static>(
+        &self,
+        port: &Port<C>,
+        command: &'static str,
+        args: &[Bytes],
+    ) -> Result<Queued, Answer> {
+        let is_open = port.access.is_open();
+        if !is_open {
+            self.caller.may(&port.access, command, (self.database, Rights::READ))?;
         }
+        let may_write = is_open || self.caller.may_write(&port.access, self.database);
+        Ok(port
+            .eval(command, args, may_write)
+            .await
+            .map_or_else(Queued::Wrong, |planned| Queued::Keys(command, planned)))
     }
 
     fn may<C: Coordinator + 'static>(
@@ -246,10 +290,13 @@ impl Session {
                 Answer::OK
             }
             b"DISCARD" => match self.queue.take() {
-                Some(_) => Answer::OK,
+                Some(_) => self.unwatch(),
                 None => error("ERR DISCARD without MULTI"),
             },
             b"EXEC" => return self.exec(port, stats).await,
+            b"WATCH" => return self.watch(port, &args[1..]).await.unwrap_or_else(|error| error),
+            b"UNWATCH" => self.unwatch(),
+            b"SCRIPT" => return port.script(args).await.unwrap_or_else(|error| error),
             b"SCAN" => return port.scan(self.database, args).await.unwrap_or_else(|error| error),
             b"KEYS" => {
                 return port.keys(self.database, &args[1]).await.unwrap_or_else(|error| error);
@@ -326,11 +373,7 @@ impl Session {
             (b"CLIENT", _) => self.client(args),
             (b"COMMAND", _) => info::command(args),
             (b"CONFIG", _) => info::config(args, port.value_max_bytes),
-            (b"TIME", _) => {
-                let now_ms = (port.wall_ms)();
-                let parts = [now_ms / 1_000, now_ms % 1_000 * 1_000];
-                Answer::List(parts.iter().map(|part| Answer::text(part.to_string())).collect())
-            }
+            (b"TIME", _) => info::time((port.wall_ms)()),
             (b"CLUSTER", _) => error("ERR This instance has cluster support disabled"),
             (b"MODULE" | b"SLOWLOG", _) => match &args[1].to_ascii_uppercase()[..] {
                 b"LIST" | b"GET" => Answer::List(Vec::new()),
@@ -338,12 +381,12 @@ impl Session {
                 _ => error("ERR unknown subcommand"),
             },
             // There is none to forget.
-            (b"FUNCTION" | b"SCRIPT", _) => match &args[1].to_ascii_uppercase()[..] {
+            (b"FUNCTION", _) => match &args[1].to_ascii_uppercase()[..] {
                 b"FLUSH" => Answer::OK,
                 b"LIST" => Answer::List(Vec::new()),
                 _ => error(unsupported::why(&args[0])),
             },
-            // Every node takes reads and writes, and nothing is ever watched.
+            // Every node takes reads and writes.
             _ => Answer::OK,
         }
     }
@@ -431,69 +474,10 @@ impl Session {
             }
         }
     }
-
-    /// Runs a transaction: one write for each key, and nothing that holds several keys together.
-    async fn exec<C: Coordinator + 'static>(
-        &mut self,
-        port: &Port<C>,
-        stats: &mut PipelineStats<'_>,
-    ) -> Answer {
-        let Some(queue) = self.queue.take() else { return error("ERR EXEC without MULTI") };
-        if self.void {
-            return error("EXECABORT Transaction discarded because of previous errors.");
-        }
-        let (queue, _rooms): (Vec<_>, Vec<_>) = queue.into_iter().unzip();
-        let (mut answers, mut together, shown) = (Vec::new(), Vec::new(), port.shown());
-        let operations: Vec<_> = queue.iter().map(Queued::operation).collect();
-        for queued in queue {
-            match queued {
-                Queued::Keys(command, planned) => match self.may(port, command, &planned) {
-                    Ok(()) => together.push(planned),
-                    // The transaction has changed its database, or the rules have changed since.
-                    Err(refused) => {
-                        answers.extend(port.run_all(self.database, &mut together, &shown).await);
-                        answers.push(refused);
-                    }
-                },
-                Queued::Session(args) => {
-                    answers.extend(port.run_all(self.database, &mut together, &shown).await);
-                    answers.push(Box::pin(self.session(port, &args, stats)).await);
-                }
-                Queued::Wrong(answer) => {
-                    answers.extend(port.run_all(self.database, &mut together, &shown).await);
-                    answers.push(answer);
-                }
-            }
-        }
-        answers.extend(port.run_all(self.database, &mut together, &shown).await);
-        for (operation, answer) in operations.into_iter().zip(&answers) {
-            stats.completed(operation, answer);
-        }
-        Answer::List(answers)
-    }
-}
-
-impl<C: Coordinator + 'static> Port<C> {
-    /// A sum for what commands show until it is written down.
-    fn shown(&self) -> Rc<Unread> {
-        Rc::new(Unread::of(self.gate.pressure().answers()))
-    }
-
-    async fn run_all(
-        &self,
-        database: u8,
-        together: &mut Vec<Planned>,
-        shown: &Rc<Unread>,
-    ) -> Vec<Answer> {
-        match together.is_empty() {
-            true => Vec::new(),
-            false => self.run(database, (std::mem::take(together), Sent::Transaction), shown).await,
-        }
-    }
 }
 
 /// Whether a command is not kept for EXEC.
 fn ends_a_transaction(name: &[u8]) -> bool {
-    let names: [&[u8]; 5] = [b"exec", b"discard", b"multi", b"reset", b"quit"];
+    let names: [&[u8]; 6] = [b"watch", b"exec", b"discard", b"multi", b"reset", b"quit"];
     names.iter().any(|one| name.eq_ignore_ascii_case(one))
 }

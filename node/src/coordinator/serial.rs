@@ -1,0 +1,151 @@
+//! Requests that depend on what their key holds: they queue at their coordinator, and run in batches under the key's lease.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use kvasir_core::ring::Atomic;
+use kvasir_core::version::Step;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+use super::error::RequestError;
+use super::metrics::Metrics;
+use super::plan::Plan;
+use super::queue::{Job, Kind, Outcome, QueueId};
+use super::request::{KeyOutcome, KeyRequest};
+use super::worker::Worker;
+use super::{lease, paxos, update};
+
+/// How a request is serialized; none if it is a plain read or write.
+pub(super) fn kind(plan: &Plan, request: &KeyRequest) -> Option<Kind> {
+    let atomic = |is: bool| (is || plan.settings.atomic == Atomic::All).then_some(Kind::Atomic);
+    let steps = match request {
+        KeyRequest::Get(_) => return None,
+        KeyRequest::Put(put) => return atomic(!put.conditions.is_empty()),
+        KeyRequest::Delete(delete) => return atomic(!delete.conditions.is_empty()),
+        KeyRequest::Update(update) => &update.steps,
+    };
+    match plan.settings.atomic {
+        Atomic::Off => atomic(steps.iter().any(|step| step.what.is_only_atomic())),
+        _ => atomic(steps.iter().any(Step::is_conditional))
+            .or((!plan.as_fallback && !update::are_blind(steps)).then_some(Kind::Merging)),
+    }
+}
+
+/// Queues a request, and waits for its outcome.
+pub(super) async fn run(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    request: &KeyRequest,
+    kind: Kind,
+) -> Outcome {
+    if plan.as_fallback {
+        Metrics::count(&worker.metrics.atomic_refused);
+        return Err(RequestError::NoMajority {
+            acks: 0,
+            required: plan.majority(),
+            may_be_stored: false,
+        });
+    }
+    let (id, (reply, outcome)) = ((plan.key.clone(), kind), oneshot::channel());
+    let started = Arc::new(AtomicBool::new(false));
+    if worker
+        .serial
+        .queues
+        .push(id.clone(), Job { request: request.clone(), started: started.clone(), reply })?
+    {
+        // A task of its own, since other clients wait for it.
+        let draining = Draining { worker: worker.clone(), id, ended: false };
+        tokio::task::spawn_local(draining.run(plan.clone()));
+    }
+    match timeout_at(request.deadline(), outcome).await {
+        Ok(Ok(outcome)) => outcome,
+        _ => Err(plan.expired(started.load(Ordering::SeqCst))),
+    }
+}
+
+/// The task that runs the batches of one queue until it is empty.
+struct Draining {
+    worker: Worker,
+    id: QueueId,
+    ended: bool,
+}
+
+impl Drop for Draining {
+    fn drop(&mut self) {
+        if !self.ended {
+            self.worker.serial.queues.abandon(&self.id);
+        }
+    }
+}
+
+impl Draining {
+    async fn run(mut self, first: Rc<Plan>) {
+        let (worker, id, mut first) = (&self.worker, &self.id, Some(first));
+        let queues = &worker.serial.queues;
+        while let Some(batch) = queues.begin(id) {
+            let plan = match first.take().map_or_else(|| self.plan(), Ok) {
+                Ok(plan) => plan,
+                Err(error) => {
+                    queues.take(id).into_iter().for_each(|job| job.finish(Err(error.clone())));
+                    continue;
+                }
+            };
+            let lease = lease::acquire(worker, &plan, id.1, batch).await;
+            let mut jobs = queues.take(id);
+            let outcomes = match (id.1, jobs.iter().map(|job| job.request.deadline()).max()) {
+                (_, None) => Ok(Vec::new()),
+                (Kind::Atomic, Some(deadline)) => {
+                    Box::pin(paxos::run(worker, plan.clone(), &jobs, deadline)).await
+                }
+                (Kind::Merging, Some(deadline)) => {
+                    jobs.retain(Job::start);
+                    Box::pin(merge(worker, &plan, &jobs, deadline)).await
+                }
+            };
+            if let Some(lease) = lease {
+                lease.release(worker, &plan);
+            }
+            match outcomes {
+                Ok(outcomes) => {
+                    jobs.into_iter().zip(outcomes).for_each(|(job, outcome)| job.finish(outcome))
+                }
+                Err(error) => jobs.into_iter().for_each(|job| job.finish(Err(error.clone()))),
+            }
+        }
+        self.ended = true;
+    }
+
+    fn plan(&self) -> Result<Rc<Plan>, RequestError> {
+        let plan = self.worker.plan(self.id.0.bucket(), self.id.0.key())?;
+        match plan.owns() {
+            true => Ok(Rc::new(plan)),
+            false => Err(RequestError::Moved { epoch: plan.view.epoch() }),
+        }
+    }
+}
+
+/// Runs the steps of all jobs on one read, as one write.
+async fn merge(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    jobs: &[Job],
+    deadline: Instant,
+) -> Result<Vec<Outcome>, RequestError> {
+    fn steps(job: &Job) -> &[Step] {
+        match &job.request {
+            KeyRequest::Update(update) => &update.steps,
+            _ => &[],
+        }
+    }
+    let all: Vec<Step> = jobs.iter().flat_map(steps).cloned().collect();
+    if all.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut told = update::update(worker, plan, &all, deadline).await?.into_iter();
+    Ok(jobs
+        .iter()
+        .map(|job| Ok(KeyOutcome::Update(told.by_ref().take(steps(job).len()).collect())))
+        .collect())
+}

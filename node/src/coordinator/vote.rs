@@ -1,0 +1,177 @@
+//! The two phases of Paxos as messages to the owners of a key, counted by a strict majority of all its slots.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvasir_core::id::NodeId;
+use kvasir_core::quorum::{Level, Tally};
+use kvasir_core::version::Ballot;
+use tokio::time::Instant;
+
+use super::inbox::{Inbox, Response};
+use super::outbox::{Envelope, Message};
+use super::plan::{Options, Plan};
+use super::quorum::{Event, Quorum, Stop};
+use super::request::Durability;
+use super::worker::Worker;
+use crate::peer::{Operation, Refusal, Reply};
+
+#[derive(Clone)]
+enum Vote {
+    Prepare(Ballot),
+    /// An encoded open proposal.
+    Accept(Bytes),
+}
+
+/// Why a phase got no majority.
+pub(super) enum Lost {
+    /// An owner has promised a higher ballot.
+    Preempted,
+    Stopped(Stop),
+}
+
+impl<E: Into<Stop>> From<E> for Lost {
+    fn from(stop: E) -> Self {
+        Self::Stopped(stop.into())
+    }
+}
+
+/// The owners that have voted in a phase.
+pub(super) struct Votes {
+    /// After a prepare, their encoded sets.
+    pub sets: Vec<Bytes>,
+    tally: Tally,
+    inbox: Inbox<Bytes>,
+}
+
+/// Has a majority promise the ballot.
+pub(super) async fn prepare(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    ballot: Ballot,
+    deadline: Instant,
+) -> Result<Votes, Lost> {
+    let tally = plan.read_tally(Level::Quorum)?;
+    collect(worker, plan, Vote::Prepare(ballot), tally, deadline).await
+}
+
+/// Has a majority accept an encoded open proposal.
+pub(super) async fn accept(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    proposal: Bytes,
+    deadline: Instant,
+) -> Result<(), Lost> {
+    let tally = plan.write_tally(Level::Quorum)?;
+    collect(worker, plan, Vote::Accept(proposal), tally, deadline).await.map(drop)
+}
+
+async fn collect(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    vote: Vote,
+    tally: Tally,
+    deadline: Instant,
+) -> Result<Votes, Lost> {
+    let options =
+        Options { level: Level::Quorum, sloppy: false, durability: Durability::Group, deadline };
+    let mut quorum = Quorum::broadcast(&worker.views, plan, tally, &options, Instant::now());
+    let (inbox, mut sets) = (Inbox::new(deadline), Vec::new());
+    for owner in plan.owners.iter().filter(|owner| owner.reads || matches!(vote, Vote::Accept(_))) {
+        match owner.node == plan.view.me {
+            true => inbox
+                .responder()
+                .spawn(owner.node, vote.clone().cast_locally(worker.clone(), plan.clone())),
+            false => worker.send(plan, owner.node, vote.clone(), inbox.responder()),
+        }
+    }
+    while !quorum.is_reached() {
+        if let Event::Response(node, set) = quorum.next(&inbox).await? {
+            quorum.tally.ack(node)?;
+            sets.push(set);
+        }
+        // The others may suffice, but one of them may be silent.
+        if quorum.failures.nodes.iter().any(|(_, why)| matches!(why, Refusal::Preempted { .. })) {
+            return Err(Lost::Preempted);
+        }
+    }
+    Ok(Votes { sets, tally: quorum.tally, inbox })
+}
+
+impl Votes {
+    /// Waits for the promises of the other owners, for as long as a read would before it hedges.
+    pub async fn wait_for_all(&mut self, worker: &Worker) {
+        let outstanding = self.tally.outstanding();
+        let delays = outstanding.iter().map(|node| worker.latencies.hedge_delay(*node));
+        let until = Instant::now() + delays.max().unwrap_or_default();
+        self.inbox.responder().alert();
+        for _ in outstanding {
+            match self.inbox.next(until).await {
+                Some((_, Response::Done(Ok(set)))) => self.sets.push(set),
+                _ => return,
+            }
+        }
+    }
+}
+
+impl Vote {
+    async fn cast_locally(self, worker: Worker, plan: Rc<Plan>) -> Result<Bytes, Refusal> {
+        worker.views.peek(|view| view.may_vote())?;
+        let (pass, acceptor) = (worker.enter(&plan)?, &worker.serial.acceptor);
+        match self {
+            Self::Prepare(ballot) => acceptor.prepare(&plan.key, ballot).await,
+            Self::Accept(proposal) => {
+                let accepted = acceptor.accept(&plan.key, &proposal, plan.generation).await?;
+                drop(pass);
+                accepted
+                    .durable
+                    .await
+                    .map(|()| Bytes::new())
+                    .map_err(|error| Refusal::Unknown(error.to_string()))
+            }
+        }
+    }
+}
+
+impl Message for Vote {
+    type Response = Bytes;
+
+    fn operation(&self, _: Duration) -> Operation {
+        match self {
+            Self::Prepare(ballot) => Operation::Prepare(*ballot),
+            Self::Accept(proposal) => Operation::Accept(proposal.clone()),
+        }
+    }
+
+    fn complete(
+        sent: Envelope<Self>,
+        worker: &Worker,
+        node: NodeId,
+        reply: Result<Reply, Refusal>,
+    ) {
+        if let Err(Refusal::Preempted { round }) = reply {
+            worker.serial.acceptor.observe(round);
+        }
+        let set = reply.and_then(|reply| match (reply, sent.message) {
+            (Reply::Set(set), Self::Prepare(_)) => Ok(set),
+            (Reply::Applied, Self::Accept(_)) => Ok(Bytes::new()),
+            (other, _) => Err(other.unexpected()),
+        });
+        sent.responder.respond(node, set);
+    }
+
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Prepare(_) => 0,
+            Self::Accept(proposal) => proposal.len(),
+        }
+    }
+
+    /// A prepare never waits for a sync.
+    fn goes_with(&self, other: &Self) -> bool {
+        std::mem::discriminant(self) == std::mem::discriminant(other)
+    }
+
+    fn record_latency(_: &Worker, _: NodeId, _: Duration) {}
+}

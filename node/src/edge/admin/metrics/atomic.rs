@@ -1,0 +1,55 @@
+//! The metrics of atomic operations, key leases and scripts.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::{Labels, Page};
+use crate::coordinator::Metrics;
+
+impl Page {
+    pub(super) fn atomic(&mut self, metrics: &Metrics) {
+        let outcomes: [(Labels<'_>, u64); 3] = [
+            (&[("outcome", "answered")], metrics.atomic_answered.load(Relaxed)),
+            (&[("outcome", "refused")], metrics.atomic_refused.load(Relaxed)),
+            (&[("outcome", "unknown")], metrics.atomic_unknown.load(Relaxed)),
+        ];
+        self.counters(
+            "atomic_requests_total",
+            "Atomic requests that this node coordinated, by outcome.",
+            &outcomes,
+        );
+        for (name, help, count) in [
+            (
+                "atomic_rounds",
+                "Rounds of Paxos begun, each for a batch of requests on one key.",
+                &metrics.atomic_rounds,
+            ),
+            (
+                "atomic_rounds_preempted",
+                "Rounds retried because a higher ballot was promised.",
+                &metrics.atomic_preempted,
+            ),
+            (
+                "atomic_rounds_unchanged",
+                "Rounds that changed nothing and needed no write.",
+                &metrics.atomic_shortcuts,
+            ),
+            (
+                "lease_waits",
+                "Batches that waited for another batch on the same key.",
+                &metrics.lease_waits,
+            ),
+            (
+                "lease_fallbacks",
+                "Times an owner did not grant a key's lease in time.",
+                &metrics.lease_fallbacks,
+            ),
+            (
+                "scripts_aborted",
+                "Script runs that exceeded a limit or used a second key.",
+                &metrics.scripts_aborted,
+            ),
+        ] {
+            self.counter(&format!("{name}_total"), help, count.load(Relaxed));
+        }
+    }
+}
