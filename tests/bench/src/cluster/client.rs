@@ -38,6 +38,10 @@ pub enum Mix {
     Gets,
     /// Half and half.
     Both,
+    /// Compare-and-set of random keys.
+    Swaps,
+    /// The same, all on one key.
+    HotSwaps,
 }
 
 /// When requests are made.
@@ -323,11 +327,13 @@ impl Client {
 
     fn ask(&mut self, number: usize, mix: Mix, due: Instant, sent: Instant) {
         let put = match mix {
-            Mix::Fill | Mix::Puts => true,
+            Mix::Fill | Mix::Puts | Mix::Swaps | Mix::HotSwaps => true,
             Mix::Gets => false,
             Mix::Both => self.dice.next() & 1 == 0,
         };
+        let conditional = matches!(mix, Mix::Swaps | Mix::HotSwaps);
         let key = match mix {
+            Mix::HotSwaps => 0,
             Mix::Fill => self.filled,
             _ => self.dice.below(self.aim.keys),
         };
@@ -337,7 +343,7 @@ impl Client {
             self.value[..8].copy_from_slice(&key.to_be_bytes());
         }
         let link = &mut self.links[number];
-        let tag = link.protocol.ask(Request { put, key }, &self.value, &mut link.out);
+        let tag = link.protocol.ask(Request { put, conditional, key }, &self.value, &mut link.out);
         link.flights.push(Flight { tag, due, sent });
     }
 

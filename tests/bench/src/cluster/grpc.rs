@@ -1,4 +1,4 @@
-//! etcd's client API over gRPC, its own protocol and the one that its clients use: unary `Put` and `Range`, each
+//! etcd's client API over gRPC, its own protocol and the one that its clients use: unary `Put`, `Range` and `Txn`, each
 //! a stream of HTTP/2 (RFC 9113), heads packed by the dynamic table (RFC 7541). The JSON gateway would be no fair
 //! peer: it is a gRPC client inside the server, and costs a second request for each.
 //!
@@ -35,6 +35,7 @@ struct Field {
 
 const PUT_PATH: Field = Field { name: Ok(4), value: "/etcdserverpb.KV/Put" };
 const RANGE_PATH: Field = Field { name: Ok(4), value: "/etcdserverpb.KV/Range" };
+const TXN_PATH: Field = Field { name: Ok(4), value: "/etcdserverpb.KV/Txn" };
 const OTHERS: [Field; 3] = [
     Field { name: Ok(1), value: "etcd" },
     Field { name: Ok(31), value: "application/grpc" },
@@ -73,7 +74,7 @@ impl Grpc {
         let mut head = vec![0x83, 0x86];
         for field in std::iter::once(path).chain(OTHERS) {
             if let Some(at) = self.table.iter().position(|known| *known == field) {
-                // The newest entry is 62; there are five at most, so one byte holds each.
+                // The newest entry is 62; there are six at most, so one byte holds each.
                 head.push(0x80 | (61 + self.table.len() - at) as u8);
                 continue;
             }
@@ -140,6 +141,10 @@ impl Grpc {
         if prefix[0] != 0 || length as usize != message.len() {
             return false;
         }
+        if call.request.conditional {
+            // `TxnResponse.responses`, which only the branch of success has.
+            return bytes_of(message, 3).is_some();
+        }
         if call.request.put {
             // `PutResponse.header`, which every answer to a put has.
             return bytes_of(message, 1).is_some();
@@ -163,12 +168,17 @@ impl Protocol for Grpc {
     fn ask(&mut self, request: Request, value: &[u8], out: &mut Vec<u8>) -> u32 {
         let stream = self.next;
         self.next += 2;
-        let head = self.head(if request.put { PUT_PATH } else { RANGE_PATH });
+        let path = if request.put { PUT_PATH } else { RANGE_PATH };
+        let head = self.head(if request.conditional { TXN_PATH } else { path });
         frame(HEADERS, END_HEADERS, stream, &head, out);
         let mut message = vec![0; 5];
         add_bytes(1, &key(request.key), &mut message);
         if request.put {
             add_bytes(2, value, &mut message);
+        }
+        if request.conditional {
+            let put = message.split_off(5);
+            add_transaction(&key(request.key), &put, &mut message);
         }
         let length = (message.len() - 5) as u32;
         message[1..5].copy_from_slice(&length.to_be_bytes());
@@ -200,6 +210,16 @@ impl Protocol for Grpc {
         }
         Ok(at)
     }
+}
+
+/// A `TxnRequest` that makes a put if the key's version is greater than 0.
+fn add_transaction(key: &[u8], put: &[u8], out: &mut Vec<u8>) {
+    // `result` is GREATER; `target` is VERSION by default, and `version` is 0.
+    let (mut compare, mut success) = (vec![1 << 3, 1, 4 << 3, 0], Vec::new());
+    add_bytes(3, key, &mut compare);
+    add_bytes(2, put, &mut success);
+    add_bytes(1, &compare, out);
+    add_bytes(2, &success, out);
 }
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8], out: &mut Vec<u8>) {
@@ -309,9 +329,9 @@ mod tests {
     #[test]
     fn answers_are_told_apart_by_their_streams_and_checked() {
         let (mut grpc, mut out) = (Grpc::new(9), Vec::new());
-        let get = |key| Request { put: false, key };
+        let get = |key| Request { put: false, conditional: false, key };
         let tags = [grpc.ask(get(5), b"", &mut out), grpc.ask(get(6), b"", &mut out)];
-        let put = grpc.ask(Request { put: true, key: 7 }, b"value", &mut out);
+        let put = grpc.ask(Request { put: true, conditional: false, key: 7 }, b"value", &mut out);
         let value = [&5u64.to_be_bytes()[..], b"x"].concat();
         let mut input = Vec::new();
         frame(SETTINGS, 0, 0, &[], &mut input);
@@ -335,7 +355,7 @@ mod tests {
     #[test]
     fn a_put_is_done_with_its_message_and_not_when_the_stream_is_reset() {
         let (mut grpc, mut replies) = (Grpc::new(9), Vec::new());
-        let put = Request { put: true, key: 7 };
+        let put = Request { put: true, conditional: false, key: 7 };
         for reset in [false, true] {
             let (stream, mut input) = (grpc.ask(put, b"value", &mut Vec::new()), Vec::new());
             match reset {

@@ -31,6 +31,9 @@ impl Protocol for Http1 {
         out.push(b'/');
         out.extend_from_slice(&key(request.key));
         out.extend_from_slice(b" HTTP/1.1\r\nhost: kvasir\r\n");
+        if request.conditional {
+            out.extend_from_slice(b"if-match: *\r\n");
+        }
         if request.put {
             out.extend_from_slice(b"content-type: application/octet-stream\r\ncontent-length: ");
             out.extend_from_slice(value.len().to_string().as_bytes());
@@ -105,7 +108,7 @@ mod tests {
     #[test]
     fn a_put_is_written_as_http_and_its_answer_is_taken_whole() {
         let (mut protocol, mut out) = (Http1::new(3), Vec::new());
-        protocol.ask(Request { put: true, key: 7 }, b"abc", &mut out);
+        protocol.ask(Request { put: true, conditional: false, key: 7 }, b"abc", &mut out);
         let text = String::from_utf8(out).unwrap();
         assert!(text.starts_with("PUT /v1/kv/bench/k000000000000007 HTTP/1.1\r\nhost: "), "{text}");
         assert!(text.ends_with("content-length: 3\r\n\r\nabc"), "{text}");
@@ -131,7 +134,7 @@ mod tests {
             ("404 Not Found", &mine, Reply::Failed),
             ("503 Service Unavailable", &mine, Reply::Failed),
         ] {
-            protocol.ask(Request { put: false, key: 5 }, b"", &mut Vec::new());
+            protocol.ask(Request { put: false, conditional: false, key: 5 }, b"", &mut Vec::new());
             let (_, replies) = taken(&mut protocol, &answer(status, value));
             assert_eq!(replies, [expected], "{status}");
         }

@@ -6,6 +6,8 @@
 pub struct Request {
     /// A put; else a get.
     pub put: bool,
+    /// The put is a compare-and-set, on the condition that the key exists.
+    pub conditional: bool,
     /// Number of the key.
     pub key: u64,
 }

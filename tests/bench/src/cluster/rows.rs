@@ -214,7 +214,10 @@ impl Course<'_> {
             mixes.map(|(name, mix, _)| (format!("{name}, closed loop"), mix, Pace::Closed));
         let open = mixes
             .map(|(name, mix, rate)| (format!("{name}, {rate}/s"), mix, Pace::Open(rate.into())));
-        closed.into_iter().chain(open).filter(|(row, ..)| self.wants(row)).collect()
+        let swaps =
+            [("compare-and-set", Mix::Swaps), ("compare-and-set of one key", Mix::HotSwaps)]
+                .map(|(name, mix)| (format!("{name}, closed loop"), mix, Pace::Closed));
+        closed.into_iter().chain(swaps).chain(open).filter(|(row, ..)| self.wants(row)).collect()
     }
 
     fn wants(&self, row: &str) -> bool {
