@@ -12,8 +12,7 @@ LEFT_OUT = {
         li.* ll.* lm.* lp.* lr.* lset lt.* pipeline rp.* scan_type type unmapped_error_.* x.* z.*""",
     "atomic multi-key operations are not supported": """
         copy.* lcs msetnx rename.* s(diff|inter|union)store smove sort.*""",
-    "WATCH would need a lock across replicas": """
-        pipeline_no_transaction_watch.* reset_does_not_.* transaction_callable.* unwatch watch_.*""",
+    "WATCH is limited to one key, and MONITOR is not supported": "transaction_callable unwatch watch_.*",
     "users, passwords and settings are managed in the node's configuration": """
         acl_.* auth client_kill_filter_by_user config_.* exec_error_in_pipeline_redacts_.* slowlog_.*""",
     "clients cannot inspect or control other connections": """

@@ -248,6 +248,8 @@ fn a_node_joins_and_another_leaves_and_every_word_stays() {
     dev.tell("", "is done; ");
     dev.tell("", "export KVASIR_ADMIN_URL=");
     assert_all(&dev.url(3), 2_000, 61);
+    dev.tell("lesson lock", "TRYAGAIN nothing was stored");
+    dev.tell("", "There is no leader to fail over");
     dev.tell("lesson counters", "INCRBY lesson:visits 4");
     dev.tell("", "GET lesson:visits");
     dev.tell("", "   17");

@@ -19,6 +19,7 @@ pub mod gone;
 pub mod history;
 pub mod judge;
 pub mod last_write;
+pub mod linearizable;
 pub mod regular;
 pub mod replicas;
 pub mod rules;

@@ -102,7 +102,7 @@ fn reply(connection: &mut Connection) -> Local<'_, Result<Reply>> {
             b'+' => Reply::Word(rest.to_string()),
             b'-' => Reply::Error(rest.to_string()),
             b':' => Reply::Number(rest.parse().map_err(|_| wrong())?),
-            b'$' if rest == "-1" => Reply::Nothing,
+            b'$' | b'*' if rest == "-1" => Reply::Nothing,
             b'$' => {
                 let mut bytes = vec![0; count()? + 2];
                 connection.read_exact(&mut bytes).await?;

@@ -9,6 +9,7 @@
 
 mod anti_entropy;
 mod apart;
+pub mod atomic;
 mod centers;
 pub mod cluster;
 pub mod faults;

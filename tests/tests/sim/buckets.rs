@@ -84,7 +84,7 @@ fn changes_of_different_settings_at_once_are_all_made() {
         for host in 0..3 {
             let told = settings(&sim, host, "b").await;
             let expected = json!({"r": "one", "w": "quorum", "durability": "group",
-                "sloppy": false, "ttl": 60, "mode": "siblings"});
+                "sloppy": false, "ttl": 60, "mode": "siblings", "atomic": "conditional"});
             assert_eq!(told["settings"], expected, "host {host}");
         }
     });

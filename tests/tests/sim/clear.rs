@@ -91,9 +91,12 @@ fn records_are_hidden_before_they_are_erased_also_from_incremental_backups() {
 
 #[test]
 fn a_coordinator_that_missed_the_clear_starts_over() {
-    let read = |planted| {
+    let read = |planted, atomic: &str| {
         run(async {
             let db = filled(3, &[], planted).await;
+            db.json(0, Method::PUT, "/v1/buckets/redis-0", &format!(r#"{{"atomic":"{atomic}"}}"#))
+                .await;
+            wait(3).await;
             db.clock_wrong_by(2, -600_000);
             db.split(&[2]);
             assert_eq!(db.ask(0, "FLUSHDB").await, "OK");
@@ -106,9 +109,10 @@ fn a_coordinator_that_missed_the_clear_starts_over() {
         })
     };
     assert_eq!(
-        [Planted::default(), Planted::bug(Bug::OutliveClear)].map(read),
+        [Planted::default(), Planted::bug(Bug::OutliveClear)].map(|planted| read(planted, "off")),
         [["new", "new"], ["", ""]]
     );
+    assert_eq!(read(Planted::default(), "conditional"), ["new", "new"]);
 }
 
 #[test]

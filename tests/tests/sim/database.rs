@@ -36,7 +36,7 @@ pub async fn wait(seconds: u64) {
 }
 
 /// A reply as redis-cli would print it on one line; an error begins with `-`.
-fn text(reply: &Reply) -> String {
+pub fn text(reply: &Reply) -> String {
     match reply {
         Reply::Word(word) => word.clone(),
         Reply::Error(error) => format!("-{error}"),

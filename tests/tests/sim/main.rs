@@ -4,6 +4,7 @@
 
 mod all_buckets;
 mod anti_entropy;
+mod atomic;
 mod backup;
 mod backup_sequences;
 mod batching;

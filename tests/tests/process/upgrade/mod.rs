@@ -1,6 +1,7 @@
 //! Rolling upgrades from 0.6 to this build, under HTTP and Redis load on old and new nodes alike.
 //! Nothing acknowledged may be lost, and every node must serve in every mixed state.
 
+mod atomic;
 mod clients;
 mod flush;
 mod probes;
@@ -57,6 +58,7 @@ impl Rollout {
         }
         FLUSHED_HALFWAY.fill(&cluster).await;
         FLUSHED_LAST.fill(&cluster).await;
+        atomic::fill(&cluster).await;
         let clients = Clients::start(&cluster, sloppy).await;
         Self { cluster, clients, probes: Probes::default(), started: Instant::now() }
     }
@@ -75,10 +77,12 @@ impl Rollout {
                     self.assert_counted(counter, node..nodes).await;
                 }
                 FLUSHED_HALFWAY.count_and_flush(&self.cluster).await;
+                atomic::assert_refused(&self.cluster).await;
             }
             self.restart(node, Restart::Upgrade).await;
         }
         FLUSHED_LAST.count_and_flush(&self.cluster).await;
+        atomic::turn_on(&self.cluster).await;
         self.probes.read_all(&self.cluster).await;
         self.clients.finish(&self.cluster).await;
     }

@@ -1,0 +1,97 @@
+//! What atomic operations must answer: a sequential specification of one key, independent of the node's code.
+
+use std::collections::BTreeMap;
+
+use kvasir_core::linearizability::{Operation, is_linearizable};
+
+/// The fields of a hash or the members of a set. A string is the field with the empty name.
+type State = BTreeMap<String, String>;
+
+/// How a null reply is written.
+pub const NIL: &str = "nil";
+
+/// A request. Those on a string name the field "".
+#[derive(Clone, Debug)]
+pub enum Call {
+    /// Answers the field's value.
+    Get(String),
+    /// Answers all names and values.
+    GetAll,
+    /// Sets a field, and answers its old value.
+    Swap(String, String),
+    /// Sets a field that does not exist; answers 1 or 0.
+    Create(String, String),
+    /// Removes a field, and answers its value.
+    Take(String),
+    /// Removes a field; answers 1 or 0.
+    Remove(String),
+    /// Answers the new length.
+    Append(String),
+    /// Adds 1 to a field, and answers the sum.
+    Increment(String),
+    /// If the string is `expected`, replaces or deletes it; answers 1 or 0. A `weak` one may fail although it is.
+    Exchange { expected: String, new: Option<String>, weak: bool },
+    /// Removes any member and answers it, then adds this one.
+    Rotate(String),
+}
+
+/// A call, and its answer unless the outcome is unknown.
+pub type Recorded = Operation<(Call, Option<String>)>;
+
+/// Whether the history of a key that began empty is linearizable.
+pub fn holds(history: &[Recorded]) -> bool {
+    is_linearizable(State::new(), history, |state, (call, answer)| {
+        let possible = outcomes(state, call).into_iter();
+        Vec::from_iter(
+            possible
+                .filter(|(_, own)| answer.as_ref().is_none_or(|answer| answer == own))
+                .map(|(state, _)| state),
+        )
+    })
+}
+
+/// The states that a call may lead to, each with its answer.
+fn outcomes(before: &State, call: &Call) -> Vec<(State, String)> {
+    let or_nil = |value: Option<String>| value.unwrap_or_else(|| NIL.to_string());
+    let flag = |yes: bool| u8::from(yes).to_string();
+    let mut state = before.clone();
+    let answer = match call.clone() {
+        Call::Get(name) => or_nil(state.get(&name).cloned()),
+        Call::GetAll => {
+            Vec::from_iter(state.iter().map(|(name, value)| format!("{name} {value}"))).join(" ")
+        }
+        Call::Swap(name, value) => or_nil(state.insert(name, value)),
+        Call::Create(name, value) => {
+            state.entry(name.clone()).or_insert(value);
+            flag(!before.contains_key(&name))
+        }
+        Call::Take(name) => or_nil(state.remove(&name)),
+        Call::Remove(name) => flag(state.remove(&name).is_some()),
+        Call::Append(more) => {
+            let value = state.entry(String::new()).or_default();
+            value.push_str(&more);
+            value.len().to_string()
+        }
+        Call::Increment(name) => {
+            let sum = (state.get(&name).map_or(0, |text| text.parse().expect("a number")) + 1)
+                .to_string();
+            state.insert(name, sum.clone());
+            sum
+        }
+        Call::Exchange { expected, new, weak } if or_nil(state.get("").cloned()) == expected => {
+            let changed = (State::from_iter(new.map(|new| (String::new(), new))), flag(true));
+            return [changed].into_iter().chain(weak.then(|| (state, flag(false)))).collect();
+        }
+        Call::Exchange { .. } => flag(false),
+        Call::Rotate(new) => {
+            let popped = before.keys().cloned().map(Some).chain(before.is_empty().then_some(None));
+            return Vec::from_iter(popped.map(|popped| {
+                let mut state = before.clone();
+                popped.iter().for_each(|member| drop(state.remove(member)));
+                state.insert(new.clone(), String::new());
+                (state, or_nil(popped))
+            }));
+        }
+    };
+    vec![(state, answer)]
+}
