@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use kvasir_core::ring::Atomic;
 use kvasir_core::version::Step;
@@ -16,6 +17,9 @@ use super::queue::{Job, Kind, Outcome, QueueId};
 use super::request::{KeyOutcome, KeyRequest};
 use super::worker::Worker;
 use super::{lease, paxos, update};
+
+/// How long past its deadline a request waits for its batch, which knows better why it failed.
+const GRACE: Duration = Duration::from_millis(10);
 
 /// How a request is serialized; none if it is a plain read or write.
 pub(super) fn kind(plan: &Plan, request: &KeyRequest) -> Option<Kind> {
@@ -59,7 +63,7 @@ pub(super) async fn run(
         let draining = Draining { worker: worker.clone(), id, ended: false };
         tokio::task::spawn_local(draining.run(plan.clone()));
     }
-    match timeout_at(request.deadline(), outcome).await {
+    match timeout_at(request.deadline() + GRACE, outcome).await {
         Ok(Ok(outcome)) => outcome,
         _ => Err(plan.expired(started.load(Ordering::SeqCst))),
     }
@@ -100,8 +104,7 @@ impl Draining {
                     Box::pin(paxos::run(worker, plan.clone(), &jobs, deadline)).await
                 }
                 (Kind::Merging, Some(deadline)) => {
-                    jobs.retain(Job::start);
-                    Box::pin(merge(worker, &plan, &jobs, deadline)).await
+                    Box::pin(merge(worker, &plan, &mut jobs, deadline)).await
                 }
             };
             if let Some(lease) = lease {
@@ -126,11 +129,11 @@ impl Draining {
     }
 }
 
-/// Runs the steps of all jobs on one read, as one write.
+/// Runs the steps of all jobs on one read, as one write. Jobs that expire during the read are dropped.
 async fn merge(
     worker: &Worker,
     plan: &Rc<Plan>,
-    jobs: &[Job],
+    jobs: &mut Vec<Job>,
     deadline: Instant,
 ) -> Result<Vec<Outcome>, RequestError> {
     fn steps(job: &Job) -> &[Step] {
@@ -139,11 +142,14 @@ async fn merge(
             _ => &[],
         }
     }
+    let options = &plan.write_options(None, None, None, deadline);
+    let before = update::read_before(worker, plan, options).await?;
+    jobs.retain(Job::start);
     let all: Vec<Step> = jobs.iter().flat_map(steps).cloned().collect();
     if all.is_empty() {
         return Ok(Vec::new());
     }
-    let mut told = update::update(worker, plan, &all, deadline).await?.into_iter();
+    let mut told = update::apply(worker, plan, &all, Some(before), options).await?.into_iter();
     Ok(jobs
         .iter()
         .map(|job| Ok(KeyOutcome::Update(told.by_ref().take(steps(job).len()).collect())))

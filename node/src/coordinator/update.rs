@@ -3,13 +3,13 @@
 use std::rc::Rc;
 
 use kvasir_core::version::{
-    Change, Context, Key, Life, Only, Payload, SiblingSet, Stamp, Step, Told, Until, What,
+    Change, Context, Key, LazySet, Life, Only, Payload, SiblingSet, Stamp, Step, Told, Until, What,
 };
 use tokio::time::Instant;
 
 use super::error::RequestError;
 use super::overwrite;
-use super::plan::Plan;
+use super::plan::{Options, Plan};
 use super::read::read;
 use super::request::Few;
 use super::worker::Worker;
@@ -23,14 +23,32 @@ pub(super) async fn update(
     deadline: Instant,
 ) -> Result<Few<Told>, RequestError> {
     let options = &plan.write_options(None, None, None, deadline);
+    let before = match are_blind(steps) {
+        true => None,
+        false => Some(read_before(worker, plan, options).await?),
+    };
+    apply(worker, plan, steps, before, options).await
+}
+
+/// What the key holds before a write with these options.
+pub(super) async fn read_before(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    options: &Options,
+) -> Result<LazySet, RequestError> {
+    plan.write_tally(options.level)?;
+    Ok(read(worker, plan, &options.quorum()).await?.set)
+}
+
+/// Runs the steps on what was read, and writes what they change.
+pub(super) async fn apply(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    steps: &[Step],
+    before: Option<LazySet>,
+    options: &Options,
+) -> Result<Few<Told>, RequestError> {
     let (told, mut order) = {
-        let before = match are_blind(steps) {
-            true => None,
-            false => {
-                plan.write_tally(options.level)?;
-                Some(read(worker, plan, &options.quorum()).await?.set)
-            }
-        };
         let now_ms = worker.replica.key_now_ms();
         let before = before.map(|set| set.for_steps(steps, now_ms)).transpose()?;
         run(steps, before.as_ref(), now_ms, plan.settings.ttl)

@@ -197,6 +197,16 @@ fn increments_count_once_whichever_node_falls_silent_and_on_both_sides_of_a_part
 }
 
 #[test]
+fn an_increment_whose_read_times_out_is_known_to_have_no_effect() {
+    run(async {
+        let db = cluster(3, &["http.timeout=1s"]).await;
+        (1..3).for_each(|host| db.pause(host, true));
+        let answers = race(&db, [0, 0], "INCR counter").await;
+        assert!(answers.iter().all(|answer| answer.starts_with("-TRYAGAIN")), "{answers:?}");
+    });
+}
+
+#[test]
 fn a_killed_owner_pauses_a_contended_key_for_less_than_200_ms() {
     run(async {
         let mut db = cluster(3, &[]).await;

@@ -58,6 +58,8 @@ fn taken_out_twice(planted: Planted) -> Vec<bool> {
         let mut sim = Sim::new(6381, 3, &[]);
         (sim.redis, sim.planted) = (true, planted);
         sim.form(3).await;
+        // Otherwise EXPIRE and GETSET would take turns.
+        configure(&sim, r#"{"atomic": "off"}"#).await;
         let [setter, keeper, taker] = [(); 3].map(|()| sim.redis_client(Duration::from_secs(30)));
         said(&setter, 0, "SET key -").await;
         sim.weather.set(Conditions { delay_ms: 30, ..Conditions::default() });
@@ -138,8 +140,13 @@ const AT_ONCE: &str = "kvasir_coordinator_reads_at_once_total";
 
 /// Has database 0 read at a level.
 async fn read_by(sim: &Sim, level: &str) {
+    configure(sim, format!(r#"{{"r": "{level}"}}"#)).await;
+}
+
+/// Changes settings of database 0.
+async fn configure(sim: &Sim, settings: impl Into<Bytes>) {
     let mut change = Ask::new(Method::PUT, "/v1/buckets/redis-0");
-    change.body = format!(r#"{{"r": "{level}"}}"#).into();
+    change.body = settings.into();
     let answer = sim.client(Duration::from_secs(30)).ask(&sim.servers()[0], change).await;
     assert_eq!(answer.expect("an answer").status, 200);
     tokio::time::sleep(Duration::from_secs(1)).await;
