@@ -1,7 +1,7 @@
 """The load by which `node/pgo/build` learns what a node does often; on loopback, against clusters of `kvasir dev`.
 
 What never runs here is compiled to be small rather than fast. So it is broad, and not the load of a benchmark: every mode of
-buckets, both protocols, plain and TLS, owners and nodes that hand requests on, merges, lists, backups and repair.
+buckets, both protocols, plain and TLS, owners and nodes that hand requests on, conditions, merges, lists, backups, repair.
 """
 
 import argparse
@@ -26,6 +26,7 @@ CONNECTIONS = 48
 PATIENCE_SECONDS = 60
 # A busy machine may refuse some requests. With more than this share the counts would be those of errors.
 FAILED_MAX = 0.02
+UNLOCK = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0"
 
 dice = random.Random(1)
 WORDS = [dice.randbytes(dice.randint(2, 6)).hex() for _ in range(300)]
@@ -73,8 +74,10 @@ class Http(Client):
         elif draw < 0.55:
             self.path = f"/v1/kv/{'default' if draw < 0.2 else 'latest'}/{self.key()}"
             self.send("GET", self.path)
+        elif draw < 0.6:
+            self.send("PUT", f"/v1/kv/latest/{self.key()}", value, dice.choice(["If-Match: *\r\n", "If-None-Match: *\r\n"]))
         elif draw < 0.97:
-            self.send("PUT", f"/v1/kv/latest/{self.key()}{'?ttl=1h' if draw < 0.6 else ''}", value)
+            self.send("PUT", f"/v1/kv/latest/{self.key()}{'?ttl=1h' if draw < 0.65 else ''}", value)
         elif draw < 0.99:
             self.send("DELETE", f"/v1/kv/latest/{self.key()}")
         else:
@@ -97,7 +100,7 @@ class Http(Client):
             elif name == b"x-kvasir-context":
                 self.context = f"{line.decode()}\r\n"
         body = self.answers.read(length)
-        return [status <= 300 or b'"not_found"' in body]
+        return [status <= 300 or status == 412 or b'"not_found"' in body]
 
 
 class Redis(Client):
@@ -109,10 +112,12 @@ class Redis(Client):
         key, value, word, draw = self.key(), dice.choice(VALUES), dice.choice(WORDS), dice.random()
         if draw < 0.85:
             return ["GET", key] if draw < 0.45 else ["SET", key, value]
-        counter, fields, members = (f"{kind}:{dice.randrange(200)}" for kind in ("counter", "hash", "set"))
+        counter, fields, members, lock = (f"{kind}:{dice.randrange(200)}" for kind in ("counter", "hash", "set", "lock"))
         of_strings = [["SET", key, value, "EX", "3600"], ["MGET", key, self.key()], ["EXPIRE", key, "3600"], ["DEL", key]]
         of_hashes = [["HSET", fields, word, key], ["HGET", fields, word], ["HGETALL", fields]]
-        return dice.choice([*of_strings, *of_hashes, ["INCR", counter], ["SADD", members, word], ["SISMEMBER", members, word]])
+        of_sets = [["SADD", members, word], ["SISMEMBER", members, word]]
+        of_locks = [["SET", lock, word, "NX", "PX", "1000"], ["EVAL", UNLOCK, "1", lock, word]]
+        return dice.choice([*of_strings, *of_hashes, *of_sets, *of_locks, ["INCR", counter]])
 
     def ask(self) -> None:
         self.asked = dice.choice([1, 1, 1, 12])
