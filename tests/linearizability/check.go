@@ -11,8 +11,12 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// For one key, which normally takes milliseconds.
-const checkerTimeout = 20 * time.Second
+const (
+	// For one key, which normally takes milliseconds.
+	checkerTimeout = 20 * time.Second
+	// Keys of a workload that may time out: the search is exponential in a key's operations with unknown outcomes.
+	undecidedMax = 1
+)
 
 // Both the input and the output of an operation are its record.
 var sequential = porcupine.NondeterministicModel{
@@ -47,16 +51,16 @@ type verdict struct {
 // check runs Porcupine on each key, and prints a line for each workload.
 func check(l *load, faults []fault, folder string) (verdicts []verdict) {
 	model, end := sequential.ToModel(), l.now()
-	const row = "%-15v %9v %8v %8v %8v %5v %17v\n"
-	fmt.Printf(row, "workload", "succeeded", "aborted", "refused", "unknown", "keys", "not linearizable")
+	const row = "%-15v %9v %8v %8v %8v %5v %10v %17v\n"
+	fmt.Printf(row, "workload", "succeeded", "aborted", "refused", "unknown", "keys", "undecided", "not linearizable")
 	for _, w := range workloads {
 		v := verdict{workload: w, keys: len(l.keys[w])}
 		for _, k := range l.keys[w] {
 			for _, r := range k.records {
 				v.outcomes[r.outcome]++
 			}
-			// One timeout fails the run; more would only make it long.
-			if v.undecided > 0 {
+			// The run has failed; more timeouts would only make it long.
+			if v.undecided > undecidedMax {
 				continue
 			}
 			result, info := porcupine.CheckOperationsVerbose(model, history(k, end), checkerTimeout)
@@ -66,7 +70,9 @@ func check(l *load, faults []fault, folder string) (verdicts []verdict) {
 			case porcupine.Illegal:
 				v.illegal++
 			default:
-				v.undecided++
+				if v.undecided++; v.undecided <= undecidedMax {
+					continue
+				}
 			}
 			if v.example == "" {
 				v.example = filepath.Join(folder, k.name)
@@ -80,7 +86,7 @@ func check(l *load, faults []fault, folder string) (verdicts []verdict) {
 				v.neverAnswered = append(v.neverAnswered, command.name)
 			}
 		}
-		fmt.Printf(row, w.name, v.outcomes[answered], v.outcomes[aborted], v.outcomes[refused], v.outcomes[unknown], v.keys, v.illegal)
+		fmt.Printf(row, w.name, v.outcomes[answered], v.outcomes[aborted], v.outcomes[refused], v.outcomes[unknown], v.keys, v.undecided, v.illegal)
 		verdicts = append(verdicts, v)
 	}
 	return verdicts

@@ -123,7 +123,9 @@ func hash(reply string) (state string) {
 }
 
 // Few fields and members, so that clients collide on them.
-func (c *client) field() string  { return string(rune('f' + c.random.Intn(2))) }
+func (c *client) field() string { return string(rune('f' + c.random.Intn(2))) }
+
+// Members are few, because the checker must try each for an SPOP whose outcome is unknown.
 func (c *client) member() string { return string(rune('a' + c.random.Intn(4))) }
 
 // Numbers are rarely the same, so that a lost or repeated operation is not explained by another.
@@ -228,12 +230,12 @@ var (
 	spop        = fixed("SPOP", pop)
 
 	scriptedAdd = script("SADD", "return redis.call('SADD', KEYS[1], ARGV[1])", func(c *client, _ *key) (model, []string) {
-		member := c.value()
+		member := c.member()
 		return addMember(member), []string{member}
 	})
 	// SPOP makes the whole transaction atomic.
 	addAndPop = command{name: "MULTI", run: func(c *client, k *key) error {
-		member := c.value()
+		member := c.member()
 		op := operation{text: "MULTI SPOP, SADD " + member, model: then(pop, addMember(member))}
 		_, err := c.perform(k, op, func() (string, error) {
 			return c.send(k.bucket, []string{"MULTI"}, []string{"SPOP", k.name}, []string{"SADD", k.name, member}, []string{"EXEC"})
