@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use kvasir_core::consensus::message::Marks;
 use kvasir_core::consensus::{Mark, Message, Readiness};
+use tokio::time::Instant;
 
 use super::control::Control;
 use super::publish::publish;
@@ -30,6 +31,7 @@ pub(super) async fn run(control: Rc<Control>) {
         if control.failed.borrow().is_some() {
             return;
         }
+        let epoch = control.views.load().epoch();
         beat(&control).await;
         control.look_at_room().await;
         let readiness = control.acceptor.lock().await.readiness();
@@ -63,12 +65,12 @@ pub(super) async fn run(control: Rc<Control>) {
             // Whether the others left this node behind is looked at before anybody asks it much.
             control.enforced.notify_one();
         }
-        tokio::time::sleep(if control.starting.get() || !control.confirmed.get() {
-            EAGER
+        if control.confirmed.get() {
+            tokio::time::sleep(BEAT).await;
         } else {
-            BEAT
-        })
-        .await;
+            // The next document may make this node a member, and its first clients need its vote.
+            control.views.reach(epoch + 1, Instant::now() + EAGER).await;
+        }
     }
 }
 

@@ -115,6 +115,16 @@ fn dev_manages_a_cluster_that_allows_nobody_anything() {
 }
 
 #[test]
+#[ignore = "starts real nodes: tests/run slow"]
+fn the_first_request_to_a_new_cluster_may_be_atomic() {
+    let said = run("for nodes in 1 1 3; do
+        kvasir dev --base-port $BASE --nodes $nodes --exec 'curl -s -o /dev/null -w \"%{http_code} \" \
+            -X PUT -H \"If-None-Match: *\" -d v ${KVASIR_URL%%,*}/v1/kv/b/k'
+        done");
+    assert_eq!(said, "204 204 204 ");
+}
+
+#[test]
 fn config_check_reads_the_certificates() {
     let said = run("kvasir config check -q --set tls.dir=tls 2>&1
         kvasir cert ca --out ca; kvasir cert node --ca-dir ca --out tls --name localhost
