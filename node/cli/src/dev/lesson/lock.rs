@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
+use hyper::Method;
 
 use super::super::cluster::Cluster;
 use super::super::{heal, part, tell};
-use super::redis::{NIL, announce, send, show};
-use super::went_otherwise;
+use super::redis::{DATABASE, NIL, announce, send, show};
+use super::{ask, expect, first, owners, went_otherwise};
 use crate::failure::Failure;
 
 const KEY: &str = "lesson:lock";
@@ -21,14 +22,20 @@ fn take(client: &str) -> String {
 }
 
 pub(super) async fn tell_of(cluster: &mut Cluster) -> Result<(), Failure> {
-    let nodes = Vec::from_iter(cluster.numbers());
     if cluster.shape.n * cluster.shape.datacenters < 3 {
         return Err(Failure::usage(
             "this lesson needs three replicas, so that two of them are a majority",
             "kvasir dev --nodes 3",
         ));
     }
-    tell("1. Three clients ask three nodes for the same lock at the same moment.\n");
+    tell("1. Find the key's owners. Three clients ask them for the lock at the same moment.\n");
+    // Any other node would forward to an owner, perhaps to the one that is cut off below.
+    let target = format!("/v1/kv/redis-{DATABASE}/{KEY}?w=all");
+    let reply = expect(ask(cluster, first(cluster), Method::PUT, target, None, "-").await?, 204)?;
+    let nodes = owners(cluster, &reply);
+    if nodes.len() < CLIENTS.len() {
+        return Err(went_otherwise("expected three owners"));
+    }
     show(cluster, nodes[0], &format!("DEL {KEY}"), |answer| answer.parse::<u8>().is_ok()).await?;
     let commands = CLIENTS.map(take);
     let answers =
@@ -49,11 +56,10 @@ pub(super) async fn tell_of(cluster: &mut Cluster) -> Result<(), Failure> {
     tell(&format!(
         "\n2. Only {holder} won. Now cut node {alone} off: it lacks a majority, and refuses.\n"
     ));
-    let others = nodes.iter().copied().filter(|node| *node != alone).collect();
+    let others = cluster.numbers().into_iter().filter(|node| *node != alone).collect();
     part(cluster, &[others, BTreeSet::from([alone])]).await;
     tell("");
-    let is_error = |answer: &str| answer.starts_with("-TRYAGAIN") || answer.starts_with("-UNKNOWN");
-    show(cluster, alone, &take("dave"), is_error).await?;
+    show(cluster, alone, &take("dave"), |answer| answer.starts_with("-TRYAGAIN")).await?;
     tell("\n3. The majority goes on. A script releases the lock, but only for its holder.\n");
     show(cluster, nodes[0], &format!("EVAL \"{RELEASE}\" 1 {KEY} dave"), |answer| answer == "0")
         .await?;
