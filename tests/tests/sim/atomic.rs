@@ -289,10 +289,7 @@ fn a_script_is_known_on_every_node_and_writes_nothing_when_it_is_aborted() {
         for (script, error) in [
             ("pcall(redis.call, 'GET', 'other')", "-CROSSSLOT"),
             ("while true do pcall(function() end) end", "time limit"),
-            (
-                "local all = {} while true do all[#all + 1] = string.rep('x', 2^20) .. #all end",
-                "memory limit",
-            ),
+            ("return string.rep('x', 2^25)", "memory limit"),
         ] {
             let answer = one.ask(&format!("EVAL|redis.call('DEL', KEYS[1]) {script}|1|key")).await;
             assert!(answer.contains(error) && answer.contains("nothing was written"), "{answer}");
