@@ -11,12 +11,8 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-const (
-	// For one key, which normally takes milliseconds.
-	checkerTimeout = 20 * time.Second
-	// Keys of a workload that may time out: the search is exponential in a key's operations with unknown outcomes.
-	undecidedMax = 1
-)
+// For one key, which normally takes milliseconds.
+const checkerTimeout = 20 * time.Second
 
 // Both the input and the output of an operation are its record.
 var sequential = porcupine.NondeterministicModel{
@@ -51,16 +47,16 @@ type verdict struct {
 // check runs Porcupine on each key, and prints a line for each workload.
 func check(l *load, faults []fault, folder string) (verdicts []verdict) {
 	model, end := sequential.ToModel(), l.now()
-	const row = "%-15v %9v %8v %8v %8v %5v %10v %17v\n"
-	fmt.Printf(row, "workload", "succeeded", "aborted", "refused", "unknown", "keys", "undecided", "not linearizable")
+	const row = "%-15v %9v %8v %8v %8v %5v %17v\n"
+	fmt.Printf(row, "workload", "succeeded", "aborted", "refused", "unknown", "keys", "not linearizable")
 	for _, w := range workloads {
 		v := verdict{workload: w, keys: len(l.keys[w])}
 		for _, k := range l.keys[w] {
 			for _, r := range k.records {
 				v.outcomes[r.outcome]++
 			}
-			// The run has failed; more timeouts would only make it long.
-			if v.undecided > undecidedMax {
+			// One timeout fails the run; more would only make it long.
+			if v.undecided > 0 {
 				continue
 			}
 			result, info := porcupine.CheckOperationsVerbose(model, history(k, end), checkerTimeout)
@@ -70,9 +66,7 @@ func check(l *load, faults []fault, folder string) (verdicts []verdict) {
 			case porcupine.Illegal:
 				v.illegal++
 			default:
-				if v.undecided++; v.undecided <= undecidedMax {
-					continue
-				}
+				v.undecided++
 			}
 			if v.example == "" {
 				v.example = filepath.Join(folder, k.name)
@@ -86,7 +80,7 @@ func check(l *load, faults []fault, folder string) (verdicts []verdict) {
 				v.neverAnswered = append(v.neverAnswered, command.name)
 			}
 		}
-		fmt.Printf(row, w.name, v.outcomes[answered], v.outcomes[aborted], v.outcomes[refused], v.outcomes[unknown], v.keys, v.undecided, v.illegal)
+		fmt.Printf(row, w.name, v.outcomes[answered], v.outcomes[aborted], v.outcomes[refused], v.outcomes[unknown], v.keys, v.illegal)
 		verdicts = append(verdicts, v)
 	}
 	return verdicts

@@ -112,7 +112,7 @@ func judge(verdicts []verdict) error {
 		if v.illegal > 0 {
 			problems = append(problems, fmt.Errorf("%s: %d of %d keys are not linearizable", v.name, v.illegal, v.keys))
 		}
-		if v.undecided > undecidedMax {
+		if v.undecided > 0 {
 			problems = append(problems, fmt.Errorf("%s: the checker timed out on %d keys", v.name, v.undecided))
 		}
 		if v.example != "" {
