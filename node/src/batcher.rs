@@ -9,10 +9,17 @@ use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 
 /// How often the sockets are polled again while each poll brings more.
 const POLLS_MAX: usize = 3;
+
+/// The output of `work` if it need not wait; otherwise the rest of it. What is done at once stays in the current window.
+pub fn run_now<'a, T>(work: impl Future<Output = T> + 'a) -> Result<T, LocalBoxFuture<'a, T>> {
+    let mut work = work.boxed_local();
+    (&mut work).now_or_never().ok_or(work)
+}
 
 /// Items that are processed together.
 pub trait Batch: Any {
@@ -81,8 +88,6 @@ impl Batcher {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt;
-
     use super::*;
 
     struct Sum {

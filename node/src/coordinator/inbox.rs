@@ -13,6 +13,7 @@ use kvasir_core::id::NodeId;
 use smallvec::{SmallVec, smallvec};
 use tokio::time::{Instant, timeout_at};
 
+use crate::batcher::run_now;
 use crate::peer::Refusal;
 
 /// News of a node that was sent a message.
@@ -143,6 +144,14 @@ impl<T: 'static> Responder<T> {
         if let Some(shared) = self.shared.upgrade() {
             shared.alerted.set(true);
             shared.wake();
+        }
+    }
+
+    /// Responds at once if `work` need not wait, which saves a task and the timers of both sides.
+    pub fn start(self, node: NodeId, work: impl Future<Output = Result<T, Refusal>> + 'static) {
+        match run_now(work) {
+            Ok(result) => self.respond(node, result),
+            Err(rest) => self.spawn(node, rest),
         }
     }
 

@@ -16,7 +16,7 @@ use super::outbox::{Envelope, Message};
 use super::plan::Plan;
 use super::request::Durability;
 use super::worker::Worker;
-use crate::batcher::Batch;
+use crate::batcher::{Batch, run_now};
 use crate::peer::{Delta, Operation, Refusal, Reply};
 
 /// A replica's acknowledgement: the siblings that outrank the write there, if any.
@@ -82,7 +82,9 @@ impl Worker {
     ) {
         let delta = delta.clone();
         if node == plan.view.me {
-            return responder.spawn(node, self.clone().merge_local(plan.clone(), delta));
+            let durability = delta.durability;
+            let logged = self.clone().merge_local(plan.clone(), delta);
+            return self.commit_when(node, durability, logged, responder);
         }
         if purpose != Purpose::ReadRepair
             && plan.is_remote(node)
@@ -93,13 +95,11 @@ impl Worker {
         self.send(plan, node, Replicate { delta, purpose }, responder);
     }
 
-    async fn merge_local(self, plan: Rc<Plan>, delta: Delta) -> Result<Stored, Refusal> {
+    async fn merge_local(self, plan: Rc<Plan>, delta: Delta) -> Result<Durable, Refusal> {
         let set = SiblingSet::decode_shared(&delta.set)
             .map_err(|error| Refusal::Malformed(error.to_string()))?;
-        let pass = self.enter(&plan)?;
-        let applied = self.replica.merge(&plan.key, set, plan.generation, delta.durability).await?;
-        drop(pass);
-        applied.durable.await.map(|()| None).map_err(|error| Refusal::Unknown(error.to_string()))
+        let _pass = self.enter(&plan)?;
+        Ok(self.replica.merge(&plan.key, set, plan.generation, delta.durability).await?.durable)
     }
 
     /// Stores a hint for an owner that missed a write. Only an owner does, because a hint refers to its own record.
@@ -112,47 +112,63 @@ impl Worker {
     }
 
     /// Acknowledges for this node once a write in its commit log is durable.
-    pub(super) fn commit(
+    pub(super) fn commit<T: Default + 'static>(
         &self,
         me: NodeId,
         durability: Durability,
         durable: Durable,
-        responder: Responder<Stored>,
+        responder: Responder<T>,
     ) {
         self.batcher.submit(
             (durable, responder),
-            |commit: &Commit, _| commit.durability == durability,
+            |commit: &Commit<T>, _| commit.durability == durability,
             || Commit { me, durability, writes: Vec::with_capacity(16) },
             |commit, write| commit.writes.push(write),
         );
     }
+
+    /// The same for a write that `logged` has yet to put into the log.
+    pub(super) fn commit_when<T: Default + 'static>(
+        &self,
+        me: NodeId,
+        durability: Durability,
+        logged: impl Future<Output = Result<Durable, Refusal>> + 'static,
+        responder: Responder<T>,
+    ) {
+        match run_now(logged) {
+            Ok(Ok(durable)) => self.commit(me, durability, durable, responder),
+            Ok(Err(why)) => responder.respond(me, Err(why)),
+            Err(rest) => responder.spawn(me, async { acknowledgement(rest.await?.await) }),
+        }
+    }
+}
+
+fn acknowledgement<T: Default>(synced: Result<(), WriteError>) -> Result<T, Refusal> {
+    synced.map(|()| T::default()).map_err(|error| Refusal::Unknown(error.to_string()))
 }
 
 /// The local counterpart of a frame. Waiting for a write starts the sync, so it begins when all of them are in the log.
-struct Commit {
+struct Commit<T> {
     me: NodeId,
     durability: Durability,
-    writes: Vec<(Durable, Responder<Stored>)>,
+    writes: Vec<(Durable, Responder<T>)>,
 }
 
-impl Batch for Commit {
+impl<T: Default + 'static> Batch for Commit<T> {
     fn run(self: Box<Self>) -> LocalBoxFuture<'static, ()> {
         Box::pin(async move {
             let deadlines = self.writes.iter().map(|(_, responder)| responder.deadline);
             let slow = deadlines.fold(Instant::now() + SLOW, Instant::min);
-            let failed = |error: WriteError| Refusal::Unknown(error.to_string());
             let mut writes = self.writes.into_iter();
             let all = async {
                 while let Some((durable, responder)) = writes.as_mut_slice().first_mut() {
-                    responder.respond(self.me, durable.await.map(|()| None).map_err(failed));
+                    responder.respond(self.me, acknowledgement(durable.await));
                     writes.next();
                 }
             };
             if timeout_at(slow, all).await.is_err() {
                 for (durable, responder) in writes {
-                    responder.spawn(self.me, async move {
-                        durable.await.map(|()| None).map_err(failed)
-                    });
+                    responder.spawn(self.me, async { acknowledgement(durable.await) });
                 }
             }
         })

@@ -9,7 +9,7 @@ use kvasir_core::quorum::{Level, Tally};
 use kvasir_core::version::Ballot;
 use tokio::time::Instant;
 
-use super::inbox::{Inbox, Response};
+use super::inbox::{Inbox, Responder, Response};
 use super::outbox::{Envelope, Message};
 use super::plan::{Options, Plan};
 use super::quorum::{Event, Quorum, Stop};
@@ -80,9 +80,7 @@ async fn collect(
     let (inbox, mut sets) = (Inbox::new(deadline), Vec::new());
     for owner in plan.owners.iter().filter(|owner| owner.reads || matches!(vote, Vote::Accept(_))) {
         match owner.node == plan.view.me {
-            true => inbox
-                .responder()
-                .spawn(owner.node, vote.clone().cast_locally(worker.clone(), plan.clone())),
+            true => vote.clone().cast_locally(worker, plan, inbox.responder()),
             false => worker.send(plan, owner.node, vote.clone(), inbox.responder()),
         }
     }
@@ -116,19 +114,24 @@ impl Votes {
 }
 
 impl Vote {
-    async fn cast_locally(self, worker: Worker, plan: Rc<Plan>) -> Result<Bytes, Refusal> {
-        worker.views.peek(|view| view.may_vote())?;
-        let (pass, acceptor) = (worker.enter(&plan)?, &worker.serial.acceptor);
+    fn cast_locally(self, worker: &Worker, plan: &Rc<Plan>, responder: Responder<Bytes>) {
+        let (me, serial, plan) = (plan.view.me, worker.serial.clone(), plan.clone());
+        let pass = worker.views.peek(|view| view.may_vote());
+        let pass = match pass.and_then(|()| Ok(worker.enter(&plan)?)) {
+            Ok(pass) => pass,
+            Err(why) => return responder.respond(me, Err(why)),
+        };
         match self {
-            Self::Prepare(ballot) => acceptor.prepare(&plan.key, ballot).await,
+            Self::Prepare(ballot) => responder.start(me, async move {
+                let _pass = pass;
+                serial.acceptor.prepare(&plan.key, ballot).await
+            }),
             Self::Accept(proposal) => {
-                let accepted = acceptor.accept(&plan.key, &proposal, plan.generation).await?;
-                drop(pass);
-                accepted
-                    .durable
-                    .await
-                    .map(|()| Bytes::new())
-                    .map_err(|error| Refusal::Unknown(error.to_string()))
+                let logged = async move {
+                    let _pass = pass;
+                    Ok(serial.acceptor.accept(&plan.key, &proposal, plan.generation).await?.durable)
+                };
+                worker.commit_when(me, Durability::Group, logged, responder);
             }
         }
     }

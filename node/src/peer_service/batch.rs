@@ -23,6 +23,7 @@ use kvasir_storage::{Applied, ReadError, TableKey, Ticket, WriteError};
 use tokio::time::Instant;
 
 use super::{Handler, ON_ITS_WAY, not_formed, set_of};
+use crate::batcher::run_now;
 use crate::coordinator::wire::{Answer, Order};
 use crate::peer::{Delta, Incoming, Item, Operation, Refusal, Replies, Reply, Route, Told, encode};
 use crate::replica::local::{Updated, applied};
@@ -201,10 +202,13 @@ impl<'a> Scope<'a> {
             Operation::Coordinate { request, as_fallback, early_ms } => {
                 self.coordinate(&request, as_fallback, early_ms)?
             }
-            Operation::Prepare(ballot) => run(self.clone().prepare(key, ballot)),
-            Operation::Accept(proposal) => run(self.clone().accept(key, proposal)),
+            Operation::Prepare(ballot) => start(self.clone().prepare(key, ballot))?,
+            Operation::Accept(proposal) => match run_now(self.clone().accept(key, proposal)) {
+                Ok(write) => Started::Logged(write?),
+                Err(write) => run(async move { Ok(synced(write.await?).await) }),
+            },
             Operation::Lease(lease) => {
-                run(async move { Ok(Reply::Lease(worker.serve_lease(&key, lease).await)) })
+                start(async move { Ok(Reply::Lease(worker.serve_lease(&key, lease).await)) })?
             }
         })
     }
@@ -235,7 +239,7 @@ impl<'a> Scope<'a> {
         Ok(Reply::Set(self.handler.worker.serial.acceptor.prepare(&key, ballot).await?))
     }
 
-    async fn accept(self: Rc<Self>, key: TableKey, proposal: Bytes) -> Result<Reply, Refusal> {
+    async fn accept(self: Rc<Self>, key: TableKey, proposal: Bytes) -> Result<Write, Refusal> {
         self.view.may_vote()?;
         let accepted = self
             .handler
@@ -244,8 +248,7 @@ impl<'a> Scope<'a> {
             .acceptor
             .accept(&key, &proposal, self.head.generation)
             .await?;
-        drop(self);
-        Ok(acknowledge(None, accepted.durable.await))
+        Ok(Applied { out: None, durable: accepted.durable })
     }
 
     /// Whether this node has the role for the key that the sender assumes.
@@ -314,6 +317,13 @@ impl<'a> Scope<'a> {
 
 fn run<'a>(work: impl Future<Output = Result<Reply, Refusal>> + 'a) -> Started<'a> {
     Started::Running(Box::pin(work))
+}
+
+/// For work that seldom waits.
+fn start<'a>(
+    work: impl Future<Output = Result<Reply, Refusal>> + 'a,
+) -> Result<Started<'a>, Refusal> {
+    run_now(work).map_or_else(|rest| Ok(Started::Running(rest)), |reply| reply.map(Started::Done))
 }
 
 async fn synced(write: Write) -> Reply {
