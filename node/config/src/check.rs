@@ -38,8 +38,13 @@ impl Config {
         if self.node.datacenter.is_empty() {
             return wrong("node.datacenter", "must not be empty".to_string());
         }
-        if !(1..=VALUE_HARD_MAX_BYTES as u64).contains(&self.http.value_max_bytes.0) {
-            return wrong("http.value_max_bytes", "must be between 1B and 16MiB".to_string());
+        for (name, size) in [
+            ("http.value_max_bytes", self.http.value_max_bytes),
+            ("redis.value_max_bytes", self.redis_value_max_bytes()),
+        ] {
+            if !(1..=VALUE_HARD_MAX_BYTES as u64).contains(&size.0) {
+                return wrong(name, "must be between 1B and 16MiB".to_string());
+            }
         }
         if self.http.timeout.0.is_zero() || self.http.timeout > self.http.timeout_max {
             return wrong(

@@ -7,6 +7,7 @@
 mod check;
 pub mod fault_injection;
 mod load;
+mod redis;
 mod security;
 mod units;
 mod users;
@@ -20,6 +21,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use load::{ConfigError, load, parse};
+pub use redis::RedisConfig;
 pub use security::{AccessConfig, TlsConfig, TlsLevel};
 pub use units::{Duration, Size};
 pub use users::{AccessFile, UserEntry, parse_users, read_users};
@@ -35,8 +37,7 @@ pub struct Config {
     pub node: NodeConfig,
     /// The HTTP API for clients.
     pub http: HttpConfig,
-    /// The Redis interface. It uses the value size, request timeout and memory limits of the `http`
-    /// section.
+    /// The Redis interface. It uses the timeouts and memory limits of the `http` section.
     pub redis: RedisConfig,
     /// Traffic between nodes.
     pub peer: PeerConfig,
@@ -118,15 +119,19 @@ impl Default for NodeConfig {
 pub struct HttpConfig {
     /// Listen address (`host:port`) of the HTTP API.
     pub listen: String,
-    /// Maximum size of a value, up to 16 MiB.
+    /// Maximum size of a value, up to 16 MiB. The buckets of Redis databases also take what the
+    /// Redis interface does.
     pub value_max_bytes: Size,
     /// Timeout of requests that do not specify one.
     pub timeout: Duration,
-    /// Maximum timeout that a request may specify, up to 10 minutes.
+    /// Maximum `timeout` or `wait` that a request may specify, up to 10 minutes.
     pub timeout_max: Duration,
     /// Maximum HTTP connections per worker. At the limit, the longest-idle connection is closed; if
     /// none has been idle for a second, the new one is rejected.
     pub connections_max: u32,
+    /// Maximum connections per worker that watch keys with `wait`, in addition to
+    /// `http.connections_max`. Further watches get 503 `overloaded`.
+    pub watchers_max: u32,
     /// Maximum concurrent requests per worker. Further requests get 503 `overloaded`.
     pub requests_max: u32,
     /// Maximum total size of buffered request bodies per worker. Further requests get 503.
@@ -157,6 +162,7 @@ impl Default for HttpConfig {
             timeout: Duration::from_millis(5_000),
             timeout_max: Duration::from_millis(60_000),
             connections_max: 4_096,
+            watchers_max: 8_192,
             requests_max: 1_024,
             bodies_max_bytes: Size(256 << 20),
             answers_max_bytes: Size(256 << 20),
@@ -166,24 +172,6 @@ impl Default for HttpConfig {
             write_timeout: Duration::from_millis(30_000),
             origins: Vec::new(),
         }
-    }
-}
-
-/// The Redis interface. It uses the value size, request timeout and memory limits of the `http`
-/// section.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct RedisConfig {
-    /// Listen address (`host:port`) for Redis clients, such as `127.0.0.1:6379`. If unset, the
-    /// interface is disabled. Must be a loopback address unless `access.file` is set.
-    pub listen: Option<String>,
-    /// Maximum Redis connections per worker. Further connections are rejected.
-    pub connections_max: u32,
-}
-
-impl Default for RedisConfig {
-    fn default() -> Self {
-        Self { listen: None, connections_max: 1_024 }
     }
 }
 

@@ -53,9 +53,10 @@ pub async fn list(worker: &Worker, request: &ListRequest) -> Result<ListPage, Re
     let view = worker.views.load();
     let from = start(&view, request)?;
     let mut gathering = Gathering::new(worker, request, &view, from)?;
-    let half = Instant::now() + request.deadline.saturating_duration_since(Instant::now()) / 2;
+    let half = request.deadline.saturating_duration_since(Instant::now()) / 2;
+    let enough = Instant::now() + request.page_time.map_or(half, |time| time.min(half));
     while let Some(at) = gathering.at.clone() {
-        if gathering.is_full() || (gathering.moved && Instant::now() >= half) {
+        if gathering.is_full() || (gathering.moved && Instant::now() >= enough) {
             break;
         }
         if let Err(error) = gathering.round(&at).await {

@@ -3,6 +3,8 @@
 //! Each protocol parses bytes into these structs and writes the outcomes back; it decides nothing about
 //! replicas. The coordinator decides everything and knows no protocol.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use kvasir_core::id::NodeId;
@@ -296,6 +298,8 @@ pub struct ListRequest {
     pub r: Option<Level>,
     /// Whether stand-ins may answer for owners that are down; the bucket's setting where absent.
     pub sloppy: Option<bool>,
+    /// After how long the page ends if it has come further, where that is to be sooner than the deadline implies.
+    pub page_time: Option<Duration>,
     /// When the client stops waiting. The page ends after half of the time if it has come further by then.
     pub deadline: Instant,
 }
@@ -314,6 +318,7 @@ impl ListRequest {
             values: false,
             r: None,
             sloppy: None,
+            page_time: None,
             deadline,
         }
     }

@@ -75,6 +75,16 @@ impl Gate {
         self.pressure.unread_bytes() < self.unread_max
     }
 
+    /// Whether unread answers take less than half of their memory.
+    pub fn is_half_empty(&self) -> bool {
+        self.pressure.unread_bytes() < self.unread_max / 2
+    }
+
+    /// Bytes of answers that clients may leave unread.
+    pub fn unread_max(&self) -> u64 {
+        self.unread_max
+    }
+
     /// Refuses what would be answered at length while clients leave too much unread. Writes go on.
     ///
     /// # Errors

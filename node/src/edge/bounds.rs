@@ -73,6 +73,7 @@ pub fn http(config: &Config) -> HttpLimits {
     let http = &config.http;
     HttpLimits {
         value_max_bytes: http.value_max_bytes.bytes(),
+        redis_value_max_bytes: config.redis_value_max_bytes().bytes(),
         timeout_default: http.timeout.0,
         timeout_max: http.timeout_max.0,
         connections_max: http.connections_max as usize,
@@ -91,6 +92,7 @@ pub fn http(config: &Config) -> HttpLimits {
 pub fn redis(config: &Config) -> redis::server::Limits {
     redis::server::Limits {
         connections_max: u64::from(config.redis.connections_max),
+        pipeline_max_bytes: config.redis.pipeline_max_bytes.bytes(),
         rest_timeout: config.http.body_timeout.0,
         write_timeout: config.http.write_timeout.0,
     }

@@ -21,6 +21,16 @@ pub fn limit() -> Option<u64> {
     limit_in(Path::new("/sys/fs/cgroup"), &groups)
 }
 
+/// The bytes of this process that are in memory, now and at their peak; none where the system does not say.
+pub fn resident() -> Option<(u64, u64)> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let bytes = |name: &str| {
+        let line = status.lines().find_map(|line| line.strip_prefix(name))?;
+        Some(line.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10)
+    };
+    bytes("VmRSS:").zip(bytes("VmHWM:"))
+}
+
 /// As [`limit`], of the hierarchies under `root`; `groups` is what `/proc/self/cgroup` says.
 fn limit_in(root: &Path, groups: &str) -> Option<u64> {
     let mut lowest: Option<u64> = None;
@@ -78,7 +88,9 @@ pub fn fit(config: Config, workers: usize, limit: Option<u64>) -> (Config, usize
     }
     let left = usable.saturating_sub(engine(&fitted) + workers as u64 * WORKER_BYTES);
     // What clients send, what they have not read, what other nodes ask and have not read.
-    let each = (left / workers as u64 / 4).max(2 * config.http.value_max_bytes.0);
+    let redis = config.redis.listen.as_ref().map_or(0, |_| config.redis_value_max_bytes().0);
+    let largest = (2 * config.http.value_max_bytes.0).max(redis + redis / 16);
+    let each = (left / workers as u64 / 4).max(largest);
     let (http, peer) = (&mut fitted.http, &mut fitted.peer);
     for (size, unset) in [
         (&mut http.bodies_max_bytes, default.http.bodies_max_bytes),

@@ -20,7 +20,7 @@ use rand::{Rng, SeedableRng};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use super::{access_file, background, packing};
+use super::{access_file, background, memory, packing};
 use crate::background::{Repairs, streaming};
 use crate::backpressure::Pressure;
 use crate::cluster::Inbox;
@@ -435,7 +435,7 @@ impl Worker {
     /// Serves until the node drains, then finishes what is in flight. Must run inside a `LocalSet`.
     pub async fn run(self) {
         let Self { http, redis, peer, lending, shared, world } = self;
-        let lua = Rc::new(Lua::new(shared.config.http.value_max_bytes.bytes()));
+        let lua = Rc::new(Lua::new(shared.config.redis_value_max_bytes().bytes()));
         let coordinator = Rc::new(new_coordinator(&shared, &world, lua.clone()));
         let handler = Rc::new(Handler {
             worker: coordinator.clone(),
@@ -505,7 +505,7 @@ fn redis_port(
     let (coordinator, buckets, gate, budget) = api.parts();
     let replica = shared.replica.clone();
     Port {
-        gather: Gather::new(coordinator.clone(), gate.clone()),
+        gather: Gather::new(coordinator.clone(), gate.clone(), shared.redis_stats.clone()),
         coordinator,
         gate,
         access,
@@ -515,12 +515,12 @@ fn redis_port(
         scripts: shared.serial.scripts.clone(),
         making: Mutex::default(),
         timeout: http.timeout.0,
-        value_max_bytes: http.value_max_bytes.bytes(),
+        value_max_bytes: shared.config.redis_value_max_bytes().bytes(),
         budget,
         // A life that is counted from now is judged by the same clock, which may be ahead of this machine's.
         wall_ms: Rc::new(move || replica.key_now_ms()),
         stats: shared.redis_stats.clone(),
-        about: About::new(shared.identity.node, address),
+        about: About::new(shared.identity.node, address, memory::resident),
     }
 }
 

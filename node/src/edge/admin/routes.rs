@@ -61,7 +61,6 @@ impl<B: AdminBackend> Admin<B> {
     /// The bounds of the port's connections.
     pub fn limits() -> HttpLimits {
         HttpLimits {
-            value_max_bytes: BODY_MAX_BYTES,
             connections_max: 256,
             bodies_max_bytes: 2 * BODY_MAX_BYTES,
             ..HttpLimits::default()
@@ -231,7 +230,7 @@ impl<B: AdminBackend> Admin<B> {
         R: Body<Data = Bytes>,
         R::Error: std::fmt::Display,
     {
-        let read = body::read(body, headers, &self.limits, &self.budget).await;
+        let read = body::read(body, headers, (&self.limits, BODY_MAX_BYTES), &self.budget).await;
         let (bytes, _taken) = read.map_err(|problem| {
             let code = match problem.code() {
                 Code::ValueTooLarge => code::BODY_TOO_LARGE,

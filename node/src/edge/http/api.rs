@@ -380,9 +380,9 @@ impl<C: Coordinator + 'static> Api<C> {
         let repeats = headers::repeats(&head.headers)?;
         self.gate.may_tell()?;
         self.gate.judge(BATCH)?;
-        let value_max_bytes = self.limits.value_max_bytes;
-        let limits = HttpLimits { value_max_bytes: batch::BODY_MAX_BYTES, ..self.limits.clone() };
-        let read = body::read(body, &head.headers, &limits, &self.budget).await;
+        let limits = &self.limits;
+        let read =
+            body::read(body, &head.headers, (limits, batch::BODY_MAX_BYTES), &self.budget).await;
         let (body, _taken) = read.map_err(batch::too_long)?;
         let bytes = &self.stats.of(Operation::Batch).request_bytes;
         bytes.fetch_add(body.len() as u64, Relaxed);
@@ -390,7 +390,8 @@ impl<C: Coordinator + 'static> Api<C> {
         let _permit = self.gate.enter(BATCH)?;
         let life = headers::restore(&head.headers)?.map(|_| Life::UNLIMITED);
         let query = Query { life, ..query };
-        let terms = Terms { deadline: self.deadline(&query), query, value_max_bytes, repeats };
+        let terms =
+            Terms { deadline: self.deadline(&query), query, limits: limits.clone(), repeats };
         let may = |item: &KeyRequest| {
             let (bucket, rights) = match item {
                 KeyRequest::Get(get) => (&get.bucket, Rights::READ),
@@ -435,7 +436,8 @@ impl<C: Coordinator + 'static> Api<C> {
             self.gate.may_tell()?;
         }
         self.gate.judge(ONE)?;
-        let (value, _taken) = body::read(body, headers, &self.limits, &self.budget).await?;
+        let limits = (&self.limits, self.limits.value_max_bytes_of(&request.bucket));
+        let (value, _taken) = body::read(body, headers, limits, &self.budget).await?;
         // The locks may have changed while the body came in.
         self.buckets
             .admit(&request.bucket, request.restore)

@@ -23,6 +23,7 @@ use tokio::time::Instant;
 
 use super::content::{Answer, Content};
 use super::get::{self, Listed};
+use super::limits::HttpLimits;
 use super::list::NDJSON;
 use super::problem::{Code, Problem};
 use super::query::{self, Query};
@@ -85,8 +86,8 @@ struct Fields {
 pub struct Terms {
     /// Levels, sloppiness, durability, and the expiry of puts that name none.
     pub query: Query,
-    /// Largest value.
-    pub value_max_bytes: usize,
+    /// For the size of values.
+    pub limits: HttpLimits,
     /// When the client stops waiting, for the whole batch.
     pub deadline: Instant,
     /// The same batch was sent before, so that its puts may be stored.
@@ -236,7 +237,7 @@ impl Written<'_> {
                 let value = value.ok_or_else(|| {
                     unusable("`put` needs exactly one of `value` and `value_b64`".into())
                 })?;
-                fits(&value, content_type.as_deref(), terms)?;
+                fits(&value, content_type.as_deref(), terms.limits.value_max_bytes_of(&bucket))?;
                 Ok(KeyRequest::Put(PutRequest {
                     conditions: Conditions::default(),
                     caller,
@@ -293,9 +294,9 @@ fn life(ttl: Option<&str>, expires_ms: Option<u64>) -> Result<Option<Life>, Prob
     }
 }
 
-fn fits(value: &[u8], content_type: Option<&str>, terms: &Terms) -> Result<(), Problem> {
-    if value.len() > terms.value_max_bytes {
-        let detail = format!("the value exceeds {} bytes", terms.value_max_bytes);
+fn fits(value: &[u8], content_type: Option<&str>, max_bytes: usize) -> Result<(), Problem> {
+    if value.len() > max_bytes {
+        let detail = format!("the value exceeds {max_bytes} bytes");
         return Err(Problem::new(Code::ValueTooLarge, detail));
     }
     let text = content_type.unwrap_or("a/b");
@@ -449,7 +450,8 @@ mod tests {
 
     fn terms() -> Terms {
         let deadline = Instant::now() + Duration::from_secs(5);
-        Terms { query: Query::default(), value_max_bytes: 10, deadline, repeats: false }
+        let limits = HttpLimits { value_max_bytes: 10, ..HttpLimits::default() };
+        Terms { query: Query::default(), limits, deadline, repeats: false }
     }
 
     fn read(body: &str) -> Result<Vec<Result<KeyRequest, Code>>, Code> {

@@ -27,6 +27,7 @@ use super::stats::HttpStats;
 /// Bytes of bodies that a listener may still take in.
 #[derive(Debug, Clone)]
 pub struct Budget {
+    total: usize,
     left: Rc<Cell<usize>>,
     stats: Arc<HttpStats>,
 }
@@ -34,7 +35,12 @@ pub struct Budget {
 impl Budget {
     /// A budget of so many bytes; what is taken of it is shown in `stats`.
     pub fn new(bytes: usize, stats: Arc<HttpStats>) -> Self {
-        Self { left: Rc::new(Cell::new(bytes)), stats }
+        Self { total: bytes, left: Rc::new(Cell::new(bytes)), stats }
+    }
+
+    /// Bytes in all.
+    pub fn total(&self) -> usize {
+        self.total
     }
 
     /// Bytes left.
@@ -73,7 +79,7 @@ impl Drop for Taken {
     }
 }
 
-/// Reads a whole body. The second part holds the budget until the request is over.
+/// Reads a whole body of at most `max_bytes`. The second part holds the budget until the request is over.
 ///
 /// # Errors
 /// 413 above the limit, 503 out of budget, 408 too slow, 400 cut off or badly framed. All close the connection;
@@ -81,7 +87,7 @@ impl Drop for Taken {
 pub async fn read<B>(
     body: B,
     headers: &HeaderMap,
-    limits: &HttpLimits,
+    (limits, max_bytes): (&HttpLimits, usize),
     budget: &Budget,
 ) -> Result<(Bytes, Taken), Problem>
 where
@@ -90,8 +96,8 @@ where
 {
     let claimed = headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok());
     let claimed = claimed.and_then(|text| text.parse::<u64>().ok());
-    if claimed.is_some_and(|length| length > limits.value_max_bytes as u64) {
-        return Err(too_large(limits));
+    if claimed.is_some_and(|length| length > max_bytes as u64) {
+        return Err(too_large(max_bytes));
     }
     if claimed.is_some_and(|length| length > budget.left() as u64) {
         return Err(no_memory());
@@ -109,8 +115,8 @@ where
         let Some(frame) = frame else { break };
         let frame = frame.map_err(|_| broken(received))?;
         let Ok(data) = frame.into_data() else { continue };
-        if data.len() > limits.value_max_bytes - received {
-            return Err(too_large(limits));
+        if data.len() > max_bytes - received {
+            return Err(too_large(max_bytes));
         }
         taken.take(data.len())?;
         if received == 0 {
@@ -140,10 +146,10 @@ fn no_memory() -> Problem {
         .close()
 }
 
-fn too_large(limits: &HttpLimits) -> Problem {
-    let detail = format!("the body exceeds {} bytes", limits.value_max_bytes);
+fn too_large(max_bytes: usize) -> Problem {
+    let detail = format!("the body exceeds {max_bytes} bytes");
     Problem::new(Code::ValueTooLarge, detail)
-        .with("limit_bytes", limits.value_max_bytes as u64)
+        .with("limit_bytes", max_bytes as u64)
         .with("may_be_stored", false)
         .close()
 }
@@ -166,10 +172,6 @@ mod tests {
 
     type Pieces = Vec<Result<&'static [u8], &'static str>>;
 
-    fn limits() -> HttpLimits {
-        HttpLimits { value_max_bytes: 8, ..HttpLimits::default() }
-    }
-
     fn budget(bytes: usize) -> Budget {
         Budget::new(bytes, Arc::default())
     }
@@ -184,7 +186,7 @@ mod tests {
         if let Some(claimed) = claimed {
             headers.insert(CONTENT_LENGTH, claimed.parse().unwrap());
         }
-        let read = read(stream(pieces), &headers, &limits(), budget).await;
+        let read = read(stream(pieces), &headers, (&HttpLimits::default(), 8), budget).await;
         read.map(|(bytes, _)| bytes).map_err(|problem| problem.code())
     }
 
@@ -226,7 +228,7 @@ mod tests {
         let started = Instant::now();
         let limits = HttpLimits::default();
         let body = StreamBody::new(trickle);
-        let read = read(body, &HeaderMap::new(), &limits, &budget(99)).await;
+        let read = read(body, &HeaderMap::new(), (&limits, 99), &budget(99)).await;
         assert_eq!(read.unwrap_err().code(), Code::RequestTimeout);
         assert!(started.elapsed() <= Duration::from_millis(10_500));
     }

@@ -164,11 +164,9 @@ where
     B::Error: std::fmt::Display,
 {
     let timeout = timeout(&head, limits)?;
-    let limits = HttpLimits { value_max_bytes: BODY_MAX_BYTES, ..limits.clone() };
-    let (text, _taken) =
-        body::read(body, &head.headers, &limits, budget).await.map_err(|problem| match problem
-            .code()
-        {
+    let (text, _taken) = body::read(body, &head.headers, (limits, BODY_MAX_BYTES), budget)
+        .await
+        .map_err(|problem| match problem.code() {
             Code::ValueTooLarge => problem.next("Send one JSON object of at most 4 KiB."),
             _ => problem,
         })?;

@@ -3,12 +3,15 @@
 use std::time::Duration;
 
 use kvasir_core::limits::VALUE_DEFAULT_MAX_BYTES;
+use kvasir_core::ring::DATABASES;
 
 /// What one listener allows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpLimits {
     /// Largest request body in bytes: the largest value.
     pub value_max_bytes: usize,
+    /// Largest value of the Redis port.
+    pub redis_value_max_bytes: usize,
     /// Deadline of a request without `timeout`.
     pub timeout_default: Duration,
     /// Largest `timeout`.
@@ -36,10 +39,21 @@ pub struct HttpLimits {
     pub origins: Vec<String>,
 }
 
+impl HttpLimits {
+    /// The largest value of a bucket. What a Redis client stored must fit when it is restored or imported.
+    pub fn value_max_bytes_of(&self, bucket: &[u8]) -> usize {
+        match DATABASES.iter().any(|name| name.as_bytes() == bucket) {
+            true => self.value_max_bytes.max(self.redis_value_max_bytes),
+            false => self.value_max_bytes,
+        }
+    }
+}
+
 impl Default for HttpLimits {
     fn default() -> Self {
         Self {
             value_max_bytes: VALUE_DEFAULT_MAX_BYTES,
+            redis_value_max_bytes: VALUE_DEFAULT_MAX_BYTES,
             timeout_default: Duration::from_secs(5),
             timeout_max: Duration::from_secs(60),
             head_timeout: Duration::from_secs(10),

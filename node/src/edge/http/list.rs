@@ -165,6 +165,7 @@ impl<C: Coordinator + 'static> Listing<C> {
 
     async fn page(&self, cursor: Option<String>, limit: usize) -> Result<ListPage, Problem> {
         let request = ListRequest {
+            page_time: None,
             caller: Caller::Nobody,
             bucket: self.bucket.clone(),
             part: self.query.part.unwrap_or(Node::RING),

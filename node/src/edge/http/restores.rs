@@ -37,8 +37,8 @@ where
         }
         None
     } else {
-        let limits = HttpLimits { value_max_bytes: BODY_MAX_BYTES, ..limits.clone() };
-        let (text, _taken) = body::read(body, &head.headers, &limits, budget).await?;
+        let (text, _taken) =
+            body::read(body, &head.headers, (limits, BODY_MAX_BYTES), budget).await?;
         let lock = parse(&text)?;
         lock.scope().try_for_each(may)?;
         Some(lock)

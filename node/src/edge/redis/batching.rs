@@ -11,6 +11,7 @@
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
@@ -20,6 +21,7 @@ use tokio::time::Instant;
 
 use super::codec::Answer;
 use super::command::Planned;
+use super::stats::{Lookups, RedisStats};
 use crate::backpressure::{Permit, Unread};
 use crate::batcher::{self, Batcher};
 use crate::coordinator::{Caller, Coordinator, Few, KeysRequest, RequestError};
@@ -27,11 +29,17 @@ use crate::edge::admission::Gate;
 
 /// A batch of this many keys starts without waiting for more. Larger ones share more frames, but delay their first client.
 const KEYS_MAX: usize = 256;
+/// The timeout applies to so many keys at a time, so that a long transaction can finish.
+const SLICE_KEYS: usize = 1_024;
+
+const TOO_LARGE: &str =
+    "ERR the replies exceed the memory limit (http.answers_max_bytes). try: fewer keys at a time";
 
 /// The batches of one worker that have not begun, by bucket.
 pub struct Gather<C> {
     coordinator: Rc<C>,
     gate: Gate,
+    stats: Arc<RedisStats>,
     batcher: Rc<Batcher>,
 }
 
@@ -75,8 +83,8 @@ struct Command {
 
 impl<C: Coordinator + 'static> Gather<C> {
     /// Nothing waits yet.
-    pub fn new(coordinator: Rc<C>, gate: Gate) -> Rc<Self> {
-        Rc::new(Self { coordinator, gate, batcher: Rc::default() })
+    pub fn new(coordinator: Rc<C>, gate: Gate, stats: Arc<RedisStats>) -> Rc<Self> {
+        Rc::new(Self { coordinator, gate, stats, batcher: Rc::default() })
     }
 
     /// Runs commands that a client sent together; one answer for each. What they show is counted in `shown`. What was begun
@@ -121,12 +129,22 @@ impl<C: Coordinator + 'static> batcher::Batch for Pending<C> {
     fn run(self: Box<Self>) -> LocalBoxFuture<'static, ()> {
         let Self { gather, bucket, deadline, batch: Batch { keys, origins, clients, .. } } = *self;
         Box::pin(async move {
-            let clients = RefCell::new(clients);
-            let request = KeysRequest { caller: Caller::Nobody, bucket, keys, deadline };
-            let tell = |at: usize, outcome| {
-                told(&mut clients.borrow_mut(), &origins[at], outcome, &gather.gate)
-            };
-            gather.coordinator.keys(request, &tell).await;
+            let (clients, lookups) = (RefCell::new(clients), RefCell::default());
+            let timeout = deadline.saturating_duration_since(Instant::now());
+            let (mut keys, mut deadline) = (keys.into_iter(), deadline);
+            for origins in origins.chunks(SLICE_KEYS) {
+                let (bucket, keys) = (bucket.clone(), keys.by_ref().take(SLICE_KEYS).collect());
+                let request = KeysRequest { caller: Caller::Nobody, bucket, keys, deadline };
+                let tell = |at: usize, outcome| {
+                    let (clients, lookups) = (&mut clients.borrow_mut(), &mut lookups.borrow_mut());
+                    told(clients, &origins[at], outcome, &gather.gate, lookups)
+                };
+                gather.coordinator.keys(request, &tell).await;
+                lookups.take().publish(&gather.stats);
+                // After a timeout the rest fails at once.
+                let now = Instant::now();
+                deadline = if now < deadline { now + timeout } else { deadline };
+            }
         })
     }
 }
@@ -170,6 +188,7 @@ fn told(
     origins: &[Origin],
     outcome: Result<Few<Told>, RequestError>,
     gate: &Gate,
+    lookups: &mut Lookups,
 ) {
     let mut told = outcome.map(Few::into_iter).map_err(Answer::from);
     for (number, origin) in origins.iter().enumerate() {
@@ -179,12 +198,16 @@ fn told(
             Ok(told) => {
                 let one = told.next();
                 let bytes = one.as_ref().map_or(0, Told::bytes) as u64;
+                one.iter().filter(|_| !command.writes).for_each(|one| lookups.count(one));
                 // What a write replaced is gone: it is told in any case.
                 let room = if bytes > 0 && !command.writes { gate.may_tell() } else { Ok(()) };
                 match room {
                     Ok(()) => {
                         client.shown.add(bytes);
                         command.told[origin.step] = one;
+                    }
+                    Err(_) if client.shown.bytes().0 >= gate.unread_max() => {
+                        command.failed = Some(Answer::Error(TOO_LARGE.to_string()));
                     }
                     Err(full) => command.failed = Some(full.into()),
                 }
@@ -241,7 +264,6 @@ fn partly(failed: Answer, wrote: bool) -> Answer {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::time::Duration;
 
     use super::*;
@@ -274,11 +296,16 @@ mod tests {
         for ((_, steps), origins) in batch.keys.iter().zip(&batch.origins) {
             let value = steps[0].shows.then(|| Bytes::from(vec![b'v'; 1_000]));
             let told = Told { present: true, value, done: true, length: 1_000, ..Told::default() };
-            super::told(&mut batch.clients, origins, Ok([told].into()), &gate);
+            super::told(
+                &mut batch.clients,
+                origins,
+                Ok([told].into()),
+                &gate,
+                &mut Lookups::default(),
+            );
         }
         let answers = answers.try_recv().expect("all keys are done");
-        let refused =
-            |answer: &Answer| matches!(answer, Answer::Error(why) if why.starts_with("TRYAGAIN"));
+        let refused = |answer: &Answer| *answer == Answer::Error(TOO_LARGE.to_string());
         let refused: Vec<bool> = answers.iter().map(refused).collect();
         assert_eq!(refused, [false, true, false, false], "{answers:?}");
         assert_eq!(unread(), 2_000);

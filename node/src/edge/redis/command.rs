@@ -2,7 +2,10 @@
 
 use bytes::Bytes;
 use kvasir_core::limits::KEY_MAX_BYTES;
-use kvasir_core::version::{Only, Step, Told, What, Wrong, number::integer as whole};
+use kvasir_core::ring::DATABASES;
+use kvasir_core::version::{
+    Key, Only, SiblingSet, Step, Told, What, Wrong, number::integer as whole,
+};
 
 use super::codec::Answer;
 use crate::coordinator::Few;
@@ -20,17 +23,51 @@ impl Planned {
     pub(super) fn exceeds(&self, value_max_bytes: usize) -> Option<Answer> {
         let too_long = |value: &Bytes| value.len() > value_max_bytes;
         self.steps.iter().find_map(|(key, step)| {
-            if !(1..=KEY_MAX_BYTES).contains(&key.len()) {
-                return Some(Answer::Error(format!("ERR a key must be 1 to {KEY_MAX_BYTES} bytes")));
+            if !is_key(key) {
+                return Some(Answer::Error(format!(
+                    "ERR a key must be 1 to {KEY_MAX_BYTES} bytes"
+                )));
             }
             let exceeds = match &step.what {
-                What::Set(value, _) | What::Write(_, value) | What::NewField(_, value) => too_long(value),
+                What::Set(value, _) | What::Write(_, value) | What::NewField(_, value) => {
+                    too_long(value)
+                }
                 What::Fields(fields) => fields.iter().any(|(_, value)| too_long(value)),
                 _ => false,
             };
-            exceeds.then(|| Answer::Error(format!("ERR value exceeds the limit of {value_max_bytes} bytes. try: raise http.value_max_bytes")))
+            exceeds.then(|| value_too_long(value_max_bytes))
         })
     }
+
+    /// Takes the steps on keys that cannot exist as on missing keys, unless they would create one.
+    pub(super) fn settle_invalid_keys(&mut self) {
+        if self.steps.iter().all(|(key, _)| is_key(key)) {
+            return;
+        }
+        let mut settled = Vec::new();
+        self.steps.retain(|(key, step)| {
+            let mut missing = Key::of(&SiblingSet::new(), 0);
+            let told = (!is_key(key) && !step.what.is_only_atomic()).then(|| missing.take(step));
+            settled.push(told.filter(|_| missing.kind().is_none()));
+            settled.last().is_some_and(Option::is_none)
+        });
+        let answer = std::mem::replace(&mut self.answer, Box::new(|_| Answer::Nothing));
+        self.answer = Box::new(move |told| {
+            let mut told = told.into_iter();
+            answer(settled.into_iter().filter_map(|one| one.or_else(|| told.next())).collect())
+        });
+    }
+}
+
+pub(super) fn is_key(key: &[u8]) -> bool {
+    (1..=KEY_MAX_BYTES).contains(&key.len())
+}
+
+pub(super) fn value_too_long(max_bytes: usize) -> Answer {
+    Answer::Error(format!(
+        "ERR value exceeds the limit of {max_bytes} bytes (redis.value_max_bytes, at most 16 MiB). try: split it across \
+         several keys"
+    ))
 }
 
 pub(super) type Understood = Result<Planned, Answer>;
@@ -46,6 +83,13 @@ pub(super) fn syntax<T>() -> Result<T, Answer> {
 /// A whole number, as Redis writes them.
 pub fn integer(text: &[u8]) -> Result<i64, Answer> {
     whole(text).map_or_else(|| error("ERR value is not an integer or out of range"), Ok)
+}
+
+/// The number of a database.
+pub(super) fn database(text: &[u8]) -> Result<u8, Answer> {
+    let number = u8::try_from(integer(text)?).ok();
+    let number = number.filter(|number| usize::from(*number) < DATABASES.len());
+    number.map_or_else(|| error("ERR DB index is out of range"), Ok)
 }
 
 pub(super) fn planned(

@@ -1,5 +1,7 @@
 //! What a client is told of the server before and beside its work.
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
 use bytes::Bytes;
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::DATABASES;
@@ -7,7 +9,9 @@ use tokio::time::Instant;
 
 use super::codec::Answer;
 use super::glob::fits;
+use super::stats::RedisStats;
 use super::table::{ALL_COMMANDS, Command, find};
+use crate::edge::stats::{Operation, OperationStats, Protocol};
 
 /// The version of Redis whose answers are given; clients choose by it what they send.
 pub const REDIS_VERSION: &str = "7.2.4";
@@ -21,13 +25,15 @@ pub struct About {
     pub port: String,
     /// Start of the port.
     pub started: Instant,
+    /// Reads the resident memory of the process: now and at its peak.
+    pub resident: fn() -> Option<(u64, u64)>,
 }
 
 impl About {
     /// A node that listens there, from now on.
-    pub fn new(node: NodeId, address: &str) -> Self {
+    pub fn new(node: NodeId, address: &str, resident: fn() -> Option<(u64, u64)>) -> Self {
         let port = address.rsplit(':').next().unwrap_or_default().to_string();
-        Self { node: node.to_string(), port, started: Instant::now() }
+        Self { node: node.to_string(), port, started: Instant::now(), resident }
     }
 }
 
@@ -57,39 +63,70 @@ pub fn is_wanted(section: &str, args: &[Bytes]) -> bool {
             .any(|word| names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes())))
 }
 
-/// The answer to INFO, for these sections or all.
-pub fn info(
-    about: &About,
-    (connections, commands): (u64, u64),
-    keyspace: String,
-    wanted: &[Bytes],
-) -> Answer {
-    let seconds = about.started.elapsed().as_secs();
-    let sections = [
-        (
-            "Server",
-            format!(
-                "redis_version:{REDIS_VERSION}\r\nserver_name:kvasir\r\nkvasir_version:{}\r\nredis_mode:standalone\r\n\
-                 os:{}\r\narch_bits:64\r\nprocess_id:{}\r\nrun_id:{}\r\ntcp_port:{}\r\nuptime_in_seconds:{seconds}\r\n\
-                 uptime_in_days:{}\r\n",
-                env!("CARGO_PKG_VERSION"),
-                std::env::consts::OS,
-                std::process::id(),
-                about.node.replace('-', ""),
-                about.port,
-                seconds / 86_400,
-            ),
-        ),
-        ("Clients", format!("connected_clients:{connections}\r\nblocked_clients:0\r\n")),
-        ("Persistence", "loading:0\r\naof_enabled:1\r\n".to_string()),
-        ("Stats", format!("total_commands_processed:{commands}\r\n")),
-        ("Replication", "role:master\r\nconnected_slaves:0\r\n".to_string()),
-        ("Cluster", "cluster_enabled:0\r\n".to_string()),
-        ("Keyspace", keyspace),
+/// The answer to INFO, for these sections or all. All but the keyspace is about this node.
+pub fn info(about: &About, stats: &RedisStats, keyspace: String, wanted: &[Bytes]) -> Answer {
+    let connections = stats.connections.load(Relaxed);
+    let sections: [(&str, &dyn Fn() -> String); 8] = [
+        ("Server", &|| server(about)),
+        ("Clients", &|| format!("connected_clients:{connections}\r\nblocked_clients:0\r\n")),
+        ("Memory", &|| memory(about)),
+        ("Persistence", &|| "loading:0\r\naof_enabled:1\r\n".to_string()),
+        ("Stats", &|| statistics(stats)),
+        ("Replication", &|| "role:master\r\nconnected_slaves:0\r\n".to_string()),
+        ("Cluster", &|| "cluster_enabled:0\r\n".to_string()),
+        ("Keyspace", &|| keyspace.clone()),
     ];
     let shown = sections.iter().filter(|(name, _)| is_wanted(name, wanted));
-    let text: Vec<String> = shown.map(|(name, text)| format!("# {name}\r\n{text}")).collect();
+    let text: Vec<String> = shown.map(|(name, text)| format!("# {name}\r\n{}", text())).collect();
     Answer::text(text.join("\r\n"))
+}
+
+fn server(about: &About) -> String {
+    let seconds = about.started.elapsed().as_secs();
+    format!(
+        "redis_version:{REDIS_VERSION}\r\nserver_name:kvasir\r\nkvasir_version:{}\r\nredis_mode:standalone\r\n\
+         os:{}\r\narch_bits:64\r\nprocess_id:{}\r\nrun_id:{}\r\ntcp_port:{}\r\nuptime_in_seconds:{seconds}\r\n\
+         uptime_in_days:{}\r\n",
+        env!("CARGO_PKG_VERSION"),
+        std::env::consts::OS,
+        std::process::id(),
+        about.node.replace('-', ""),
+        about.port,
+        seconds / 86_400,
+    )
+}
+
+/// Keys are on disk, so there is no limit and no eviction policy. Saying `noeviction` would make Symfony's cache use tags,
+/// whose invalidation needs a script on several keys and fails silently.
+fn memory(about: &About) -> String {
+    let used = (about.resident)().map(|(now, peak)| {
+        [("used_memory", now), ("used_memory_rss", now), ("used_memory_peak", peak)]
+    });
+    let line = |(name, bytes): (&str, u64)| {
+        format!("{name}:{bytes}\r\n{name}_human:{:.2}M\r\n", bytes as f64 / f64::from(1 << 20))
+    };
+    used.into_iter().flatten().map(line).collect::<String>()
+        + "maxmemory:0\r\nmaxmemory_human:0B\r\nmaxmemory_policy:none\r\n"
+}
+
+fn statistics(stats: &RedisStats) -> String {
+    let bytes = |of: fn(&OperationStats) -> &AtomicU64| {
+        let each =
+            Operation::ALL.map(|op| of(stats.requests.of(Protocol::Redis, op)).load(Relaxed));
+        each.iter().sum()
+    };
+    let counts = [
+        ("total_connections_received", stats.accepted.load(Relaxed)),
+        ("total_commands_processed", stats.commands.load(Relaxed)),
+        ("total_net_input_bytes", bytes(|stats| &stats.request_bytes)),
+        ("total_net_output_bytes", bytes(|stats| &stats.response_bytes)),
+        ("rejected_connections", stats.refused_connections.load(Relaxed)),
+        ("evicted_keys", 0),
+        ("keyspace_hits", stats.hits.load(Relaxed)),
+        ("keyspace_misses", stats.misses.load(Relaxed)),
+        ("total_error_replies", stats.errors.load(Relaxed)),
+    ];
+    counts.iter().map(|(name, count)| format!("{name}:{count}\r\n")).collect()
 }
 
 fn described(command: &Command) -> Answer {

@@ -4,10 +4,11 @@
 //! becomes steps ([`keys`], [`counters`], [`hash`], [`set`], [`ttl`], [`introspection`]), which
 //! the coordinator applies to the result of a quorum read. Commands that arrive together, or form one transaction,
 //! produce one write per key ([`batching`]). [`session`] holds a connection's state, [`auth`]
-//! authenticates it, [`info`] describes the server, [`scan`] iterates over keys, and [`server`]
-//! accepts connections.
+//! authenticates it, [`info`] describes the server, [`scan`] iterates over keys, [`server`]
+//! accepts connections, and `connection` moves their bytes.
 //!
-//! `script` and `watch` make the steps of atomic transactions, and [`lua`] runs a script for the coordinator.
+//! `script` and `watch` make the steps of atomic transactions, and [`lua`] runs a script for the coordinator. `rename`
+//! copies and moves keys.
 //!
 //! Database n is the bucket `redis-n`, created on first use. `docs/reference/redis.md` gives each
 //! command's guarantees.
@@ -17,6 +18,7 @@ pub mod batching;
 pub mod codec;
 mod collection;
 pub mod command;
+mod connection;
 pub mod counters;
 pub mod glob;
 pub mod hash;
@@ -24,6 +26,7 @@ pub mod info;
 pub mod introspection;
 pub mod keys;
 pub mod lua;
+mod rename;
 pub mod reply_buffer;
 pub mod run;
 pub mod scan;

@@ -4,21 +4,26 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 
 use super::codec::Answer;
 use crate::backpressure::Unread;
 
+/// A buffer that has held more is freed when it is empty.
+const KEPT_BYTES: usize = 1 << 20;
+
 /// What was not sent yet.
 pub struct Out {
     bytes: BytesMut,
+    /// Since the buffer was last empty.
+    sent: usize,
     unread: Unread,
 }
 
 impl Out {
     /// Nothing yet, of a worker with this sum.
     pub fn new(sum: Arc<AtomicU64>) -> Self {
-        Self { bytes: BytesMut::new(), unread: Unread::of(sum) }
+        Self { bytes: BytesMut::new(), sent: 0, unread: Unread::of(sum) }
     }
 
     /// Adds an answer.
@@ -33,9 +38,16 @@ impl Out {
         &self.bytes
     }
 
-    /// All of it was sent.
-    pub fn clear(&mut self) {
-        self.bytes.clear();
-        self.unread.clear();
+    /// So many bytes of it were sent.
+    pub fn advance(&mut self, count: usize) {
+        self.unread.take(count as u64);
+        self.sent = self.sent.saturating_add(count);
+        if count < self.bytes.len() {
+            self.bytes.advance(count);
+        } else if std::mem::take(&mut self.sent) > KEPT_BYTES {
+            self.bytes = BytesMut::new();
+        } else {
+            self.bytes.clear();
+        }
     }
 }

@@ -16,7 +16,7 @@ use super::codec::Answer;
 use super::command::Planned;
 use super::info::About;
 use super::lua::Lua;
-use super::stats::RedisStats;
+use super::stats::{Lookups, RedisStats};
 use crate::backpressure::{Permit, Unread};
 use crate::coordinator::{Coordinator, RequestError, ScriptCache};
 use crate::edge::access::Access;
@@ -79,13 +79,31 @@ pub fn bucket(database: u8) -> Bytes {
     Bytes::from_static(DATABASES[usize::from(database)].as_bytes())
 }
 
+pub(super) fn name_of(database: u8) -> BucketName {
+    BucketName::new(&bucket(database)).expect("the names of databases are valid")
+}
+
 impl From<TurnedAway> for Answer {
     fn from(turned_away: TurnedAway) -> Self {
         Self::Error(format!("TRYAGAIN {turned_away}"))
     }
 }
 
-/// Clients send a command again that fails with `TRYAGAIN`: so it says that nothing was stored.
+impl From<SettingsError> for Answer {
+    fn from(error: SettingsError) -> Self {
+        Self::Error(match error {
+            SettingsError::Restore(why) => format!("LOADING {why}"),
+            SettingsError::Refused(_)
+            | SettingsError::Illegal { .. }
+            | SettingsError::Internal(_) => {
+                format!("ERR the database's bucket cannot be used: {error}")
+            }
+            _ => format!("TRYAGAIN nothing was stored: {error}"),
+        })
+    }
+}
+
+/// Clients send a command again that fails with `TRYAGAIN`: so it says that nothing was stored, and that a retry can succeed.
 impl From<RequestError> for Answer {
     fn from(error: RequestError) -> Self {
         let code = match &error {
@@ -93,7 +111,12 @@ impl From<RequestError> for Answer {
                 "UNKNOWN the outcome is not known, the write may have been stored:"
             }
             RequestError::DiskFull { .. } => "MISCONF nothing was stored:",
-            RequestError::Level(_) | RequestError::TooManySiblings { .. } => "ERR",
+            RequestError::Level(_)
+            | RequestError::TooManySiblings { .. }
+            | RequestError::BadValue { .. }
+            | RequestError::BadToken { .. }
+            | RequestError::BadCursor { .. }
+            | RequestError::ConditionFailed { .. } => "ERR",
             _ => "TRYAGAIN nothing was stored:",
         };
         Self::Error(format!("{code} {error}"))
@@ -111,6 +134,23 @@ impl<C: Coordinator + 'static> Port<C> {
         self.value_max_bytes + BESIDE_BYTES
     }
 
+    /// The error for a command or a transaction of so many bytes that finds no memory.
+    pub(super) fn no_memory(&self, what: &str, bytes: usize) -> String {
+        match self.budget.total() {
+            total if bytes > total => format!(
+                "ERR the {what} exceeds the memory limit of {total} bytes (http.bodies_max_bytes). try: a shorter one"
+            ),
+            _ => {
+                "TRYAGAIN nothing was stored: the memory limit for requests is reached".to_string()
+            }
+        }
+    }
+
+    /// A sum for what commands show until it is written down.
+    pub(super) fn shown(&self) -> Rc<Unread> {
+        Rc::new(Unread::of(self.gate.pressure().answers()))
+    }
+
     /// Whether a database has its bucket.
     pub fn is_made(&self, database: u8) -> bool {
         let settings = BucketName::new(&bucket(database)).map(|name| self.buckets.settings(name));
@@ -122,10 +162,7 @@ impl<C: Coordinator + 'static> Port<C> {
     /// # Errors
     /// `LOADING`, which Redis answers while it loads its data set, and which clients retry.
     pub fn unlocked(&self, database: u8) -> Result<(), Answer> {
-        self.buckets.admit(&bucket(database), None).map_err(|error| match error {
-            SettingsError::Restore(why) => Answer::Error(format!("LOADING {why}")),
-            error => Answer::Error(format!("TRYAGAIN nothing was stored: {error}")),
-        })
+        Ok(self.buckets.admit(&bucket(database), None)?)
     }
 
     /// Has the bucket of a database made if it is not there.
@@ -138,8 +175,7 @@ impl<C: Coordinator + 'static> Port<C> {
         if self.known.get() >> database & 1 == 1 {
             return Ok(name);
         }
-        let refused = |why: String| Answer::Error(format!("TRYAGAIN nothing was stored: {why}"));
-        let bucket = BucketName::new(&name).ok_or_else(|| refused("no such bucket".into()))?;
+        let bucket = name_of(database);
         let until = self.deadline();
         // The first of many clients has it made, and the others find it.
         let _turn = timeout_at(until, self.making.lock()).await;
@@ -150,7 +186,7 @@ impl<C: Coordinator + 'static> Port<C> {
                 Err(SettingsError::Busy | SettingsError::Races(_)) if Instant::now() < until => {
                     sleep(AGAIN).await;
                 }
-                Err(error) => return Err(refused(error.to_string())),
+                Err(error) => return Err(error.into()),
             }
         }
         self.known.set(self.known.get() | 1 << database);
@@ -169,7 +205,8 @@ impl<C: Coordinator + 'static> Port<C> {
             Err(answer) => return commands.iter().map(|_| answer.clone()).collect(),
         };
         let (count, mut refused, mut number) = (commands.len(), Vec::new(), 0);
-        commands.retain(|command| {
+        commands.retain_mut(|command| {
+            command.settle_invalid_keys();
             let why = self.refused(&bucket, command).map(|why| (number, why));
             let is_possible = why.is_none();
             refused.extend(why);
@@ -231,7 +268,10 @@ impl<C: Coordinator + 'static> Port<C> {
             left = left.checked_sub(command.steps.len())?;
             Some(())
         });
-        let (whole, mut told) = (whole.count(), told.into_iter());
+        let (whole, mut lookups) = (whole.count(), Lookups::default());
+        told[..told.len() - left].iter().for_each(|told| lookups.count(told));
+        lookups.publish(&self.stats);
+        let mut told = told.into_iter();
         let answer = |Planned { steps, answer }| answer(told.by_ref().take(steps.len()).collect());
         commands.drain(..whole).map(answer).collect()
     }
@@ -274,7 +314,7 @@ impl<C: Coordinator + 'static> Port<C> {
         }
         let bucket = String::from_utf8_lossy(bucket);
         Err(Answer::Error(format!(
-            "ERR WATCH and scripts need atomic operations, which are off in this database. try: kvasir bucket set \
+            "ERR WATCH, scripts, RENAME and COPY need atomic operations, which are off in this database. try: kvasir bucket set \
              {bucket} --atomic conditional"
         )))
     }

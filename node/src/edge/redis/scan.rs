@@ -1,11 +1,11 @@
 //! All keys of a database: SCAN, KEYS, DBSIZE, INFO keyspace and FLUSHDB, over the lists and counts of the coordinator.
 //!
-//! The cursor of a client is the hash at which the next page begins, so it is good for ever and on every node.
+//! The cursor of a client is the leading bits of the hash at which the next page begins, so it is good for ever and on every
+//! node.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvasir_core::ring::BucketName;
 use kvasir_core::usage::Selection;
 use tokio::time::Instant;
 
@@ -13,7 +13,7 @@ use super::codec::Answer;
 use super::command::integer;
 use super::glob::{beginning, fits};
 use super::keys::name;
-use super::run::{Port, bucket};
+use super::run::{Port, name_of};
 use crate::coordinator::{Coordinator, ListPage, ListRequest, ListedKey};
 use crate::edge::admission::{BATCH, ONE};
 use crate::edge::http::buckets::SettingsError;
@@ -22,25 +22,27 @@ use crate::edge::http::clear::{self, ClearError, PAGE_KEYS};
 /// Most keys that KEYS names, and most bytes of them.
 const NAMED_MAX: usize = 100_000;
 const NAMED_MAX_BYTES: usize = 16 << 20;
+/// Cursors stay below 2^53, since JavaScript clients keep them in a float and PHP's in a signed integer.
+const CURSOR_SHIFT: u32 = 11;
+/// A page that meets mostly tombstones ends after this long, well before clients time out.
+const PAGE_TIME: Duration = Duration::from_millis(100);
 /// Many clients send INFO when they connect, so it does not wait long for other nodes.
 const INFO_TIMEOUT: Duration = Duration::from_millis(200);
 
-fn name_of(database: u8) -> BucketName {
-    BucketName::new(&bucket(database)).expect("the names of databases are valid")
+/// Where a cursor points. A larger one is a whole hash, from a node of an earlier version.
+fn hash_of(cursor: u64) -> u64 {
+    cursor.checked_mul(1 << CURSOR_SHIFT).unwrap_or(cursor)
 }
 
 impl From<ClearError> for Answer {
     fn from(error: ClearError) -> Self {
         match error {
             ClearError::Keys(error) => error.into(),
-            ClearError::Document(SettingsError::Restore(why)) => {
-                Self::Error(format!("LOADING {why}"))
-            }
             ClearError::Unconfirmed
             | ClearError::Document(SettingsError::NoMajority { may_be_chosen: true }) => {
                 Self::Error(format!("UNKNOWN the database may have been flushed: {error}"))
             }
-            ClearError::Document(_) => Self::Error(format!("TRYAGAIN nothing was stored: {error}")),
+            ClearError::Document(error) => error.into(),
         }
     }
 }
@@ -49,12 +51,13 @@ impl<C: Coordinator + 'static> Port<C> {
     async fn page(
         &self,
         bucket: &Bytes,
-        (from_hash, prefix): (u64, &Bytes),
+        (from_hash, cursor, prefix): (u64, Option<String>, &Bytes),
         limit: usize,
     ) -> Result<ListPage, Answer> {
         let _permit = self.gate.enter(ONE)?;
         let list = ListRequest::keys(bucket.clone(), from_hash, limit, self.deadline());
-        Ok(self.coordinator.list(ListRequest { prefix: prefix.clone(), ..list }).await?)
+        let (prefix, page_time) = (prefix.clone(), Some(PAGE_TIME));
+        Ok(self.coordinator.list(ListRequest { prefix, cursor, page_time, ..list }).await?)
     }
 
     /// SCAN: some keys, and where to go on.
@@ -78,14 +81,21 @@ impl<C: Coordinator + 'static> Port<C> {
             }
         }
         let bucket = self.prepare(database).await?;
-        let page = self.page(&bucket, (cursor, &beginning(&pattern)), count).await?;
+        let (from, prefix) = (hash_of(cursor), beginning(&pattern));
+        let mut page = self.page(&bucket, (from, None, &prefix), count).await?;
+        // Keys that share a cursor belong to one page, or the scan would not advance.
+        while page.next_hash.is_some_and(|next| next >> CURSOR_SHIFT == from >> CURSOR_SHIFT) {
+            let mut more = self.page(&bucket, (from, page.next.take(), &prefix), count).await?;
+            page.keys.append(&mut more.keys);
+            page = ListPage { keys: page.keys, ..more };
+        }
         let of_type = |listed: &ListedKey| {
             let own = || name(listed.shape.kind(page.now_ms));
             wanted.as_ref().is_none_or(|wanted| wanted == own().as_bytes())
         };
         let keys = page.keys.into_iter().filter(|one| fits(&pattern, &one.key) && of_type(one));
         let keys = keys.map(|listed| Answer::Bytes(listed.key));
-        let next = page.next_hash.unwrap_or(0).to_string();
+        let next = (page.next_hash.unwrap_or(0) >> CURSOR_SHIFT).to_string();
         Ok(Answer::List(vec![Answer::text(next), Answer::List(keys.collect())]))
     }
 
@@ -99,7 +109,7 @@ impl<C: Coordinator + 'static> Port<C> {
         let bucket = self.prepare(database).await?;
         let (mut from, prefix) = (0, beginning(pattern));
         loop {
-            let page = self.page(&bucket, (from, &prefix), PAGE_KEYS).await?;
+            let page = self.page(&bucket, (from, None, &prefix), PAGE_KEYS).await?;
             each(page.keys.into_iter().map(|listed| listed.key).collect())?;
             match page.next_hash {
                 Some(next) => from = next,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
-use kvasir_core::version::What;
+use kvasir_core::version::{Told, What};
 use tokio::time::Instant;
 
 use super::codec::Answer;
@@ -36,6 +36,11 @@ pub struct RedisStats {
     problems: [AtomicU64; ERROR_CODES.len()],
     /// Connections now.
     pub connections: AtomicU64,
+    /// Connections since the start.
+    pub accepted: AtomicU64,
+    /// Reads of a key that was there, and of one that was not.
+    pub hits: AtomicU64,
+    pub misses: AtomicU64,
     /// Connections that were one too many.
     pub refused_connections: AtomicU64,
     /// Commands being processed now.
@@ -67,6 +72,27 @@ impl RedisStats {
         let at = at.unwrap_or_default();
         self.problems[at].fetch_add(1, Relaxed);
         ERROR_CODES[at].1
+    }
+}
+
+/// The reads of keys in one batch.
+#[derive(Default)]
+pub(super) struct Lookups {
+    hits: u64,
+    misses: u64,
+}
+
+impl Lookups {
+    pub fn count(&mut self, told: &Told) {
+        *(if told.present { &mut self.hits } else { &mut self.misses }) += 1;
+    }
+
+    pub fn publish(self, stats: &RedisStats) {
+        for (sum, count) in [(&stats.hits, self.hits), (&stats.misses, self.misses)] {
+            if count > 0 {
+                sum.fetch_add(count, Relaxed);
+            }
+        }
     }
 }
 
@@ -143,6 +169,9 @@ pub(super) fn session_operation(name: &[u8]) -> Operation {
         ("scan", Operation::List),
         ("keys", Operation::ListStream),
         ("dbsize", Operation::ListStream),
+        ("copy", Operation::Put),
+        ("rename", Operation::Put),
+        ("renamenx", Operation::Put),
         ("flushdb", Operation::Batch),
         ("flushall", Operation::Batch),
     ];

@@ -68,6 +68,7 @@ macro_rules! commands {
 }
 
 const PAIRS: (i64, i64, i64) = (1, -1, 2);
+const TWO: (i64, i64, i64) = (1, 2, 1);
 const SECOND: (i64, i64, i64) = (2, 2, 1);
 
 commands! {
@@ -78,6 +79,7 @@ commands! {
     "cluster" -2 "" NONE Run::Session;
     "command" -1 "" NONE Run::Session;
     "config" -2 "" NONE Run::Session;
+    "copy" -3 "write" TWO Run::Session;
     "dbsize" 1 "readonly" NONE Run::Session;
     "decr" 2 "write" ONE Run::Keys(counters::decr);
     "decrby" 3 "write" ONE Run::Keys(counters::decrby);
@@ -123,6 +125,7 @@ commands! {
     "incrbyfloat" 3 "write" ONE Run::Keys(counters::incrbyfloat);
     "info" -1 "" NONE Run::Session;
     "keys" 2 "readonly" NONE Run::Session;
+    "latency" -2 "" NONE Run::Session;
     "memory" -2 "readonly" SECOND Run::Keys(introspection::memory);
     "mget" -2 "readonly" ALL Run::Keys(keys::mget);
     "module" -2 "" NONE Run::Session;
@@ -139,6 +142,8 @@ commands! {
     "quit" -1 "" NONE Run::Session;
     "readonly" 1 "" NONE Run::Session;
     "readwrite" 1 "" NONE Run::Session;
+    "rename" 3 "write" TWO Run::Session;
+    "renamenx" 3 "write" TWO Run::Session;
     "reset" 1 "" NONE Run::Session;
     "sadd" -3 "write" ONE Run::Keys(set::sadd);
     "scan" -2 "readonly" NONE Run::Session;

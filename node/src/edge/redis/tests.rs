@@ -1,5 +1,7 @@
 //! Who may send which command, and how answers leave, on connections of a port that stores nothing.
 
+mod connection;
+
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -17,8 +19,7 @@ use kvasir_core::id::NodeId;
 use kvasir_core::merkle::Node;
 use kvasir_core::ring::{Atomic, BucketName, RestoreLock, SettingsChange};
 use kvasir_core::version::{Step, Told, What};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter};
-use tokio::sync::{Mutex, watch};
+use tokio::sync::Mutex;
 use tokio::task::LocalSet;
 use tokio::time::Instant;
 
@@ -27,8 +28,8 @@ use super::info::About;
 use super::lua::Lua;
 use super::reply_buffer::Out;
 use super::run::Port;
-use super::server::{Limits, Server};
 use super::session::Session;
+use super::stats::RedisStats;
 use crate::backpressure::{Pressure, PressureStats, Share, Shares};
 use crate::coordinator::{
     Coordinator, DeleteOutcome, DeleteRequest, GetOutcome, GetRequest, Interpreter, KeysRequest,
@@ -143,8 +144,9 @@ fn port(rules: Option<Rules>) -> Port<Empty> {
     let counted = Arc::new(PressureStats::default());
     let pressure = Pressure::new(Shares::new(share, share), Duration::from_millis(300), counted);
     let (coordinator, gate) = (Rc::new(Empty), Gate::new(pressure, u64::MAX));
+    let stats = Arc::new(RedisStats::default());
     Port {
-        gather: Gather::new(coordinator.clone(), gate.clone()),
+        gather: Gather::new(coordinator.clone(), gate.clone(), stats.clone()),
         coordinator,
         gate,
         access: Access::new(true, rules, false).on(Of::Redis, "127.0.0.1:6379"),
@@ -157,8 +159,10 @@ fn port(rules: Option<Rules>) -> Port<Empty> {
         value_max_bytes: 1_000,
         budget: Budget::new(1 << 20, Arc::default()),
         wall_ms: Rc::new(|| 1_000),
-        stats: Arc::default(),
-        about: About::new(NodeId::from_bytes([1; 16]), "127.0.0.1:6379"),
+        stats,
+        about: About::new(NodeId::from_bytes([1; 16]), "127.0.0.1:6379", || {
+            Some((3 << 20, 4 << 20))
+        }),
     }
 }
 
@@ -224,7 +228,7 @@ fn only_many_reads_that_nothing_stands_before_are_answered_at_once() {
             ("GET far; GET near", "$-1 $-1 "),
             ("MGET near far", "*2 $-1 $-1 "),
             ("GET near; SET near 1; GET near", "$4 near +OK $-1 "),
-            ("GET ; GET near", "-ERR a key must be 1 to 4096 bytes $4 near "),
+            ("SET  1; GET near", "-ERR a key must be 1 to 4096 bytes $4 near "),
         ] {
             let said = talk.say(&format!("{seven}{lines}")).await;
             assert_eq!(said.replace("\r\n", " "), format!("{found}{answers}"), "{lines}");
@@ -237,6 +241,67 @@ fn only_many_reads_that_nothing_stands_before_are_answered_at_once() {
         talk.port.gate = Gate::new(talk.port.gate.pressure().clone(), 4);
         let said = talk.say(&format!("{seven}GET near")).await;
         assert_eq!(said.matches("near").count(), 1, "the first fills the memory for answers");
+    });
+}
+
+#[test]
+fn a_key_that_cannot_exist_is_missing() {
+    run(async {
+        let (mut talk, long) = (Talk::new(None), "k".repeat(4_097));
+        let near = " near".repeat(8);
+        let said = talk.say(&format!("MGET {long}{near} ")).await;
+        assert_eq!(said, format!("*10\r\n$-1\r\n{}$-1\r\n", "$4\r\nnear\r\n".repeat(8)));
+        for (command, answer) in
+            [("DEL", ":0"), ("TTL", ":-2"), ("HGETALL", "*0"), ("INCR", "-ERR a key")]
+        {
+            talk.says(&[(&format!("{command} {long}"), answer)]).await;
+        }
+    });
+}
+
+#[test]
+fn only_what_can_succeed_later_is_told_to_try_again() {
+    run(async {
+        let (mut talk, set) = (Talk::new(None), format!("SET a {}", "v".repeat(800)));
+        let transaction = |count| format!("MULTI; {}", vec![&set[..]; count].join("; "));
+        let said = talk.say(&transaction(1_100)).await;
+        assert!(said.ends_with("(http.bodies_max_bytes). try: a shorter one\r\n"), "{said}");
+        assert!(!said.contains("TRYAGAIN"));
+        talk.says(&[("EXEC", "-EXECABORT")]).await;
+        let _others = talk.port.budget.take(1 << 19);
+        assert!(talk.say(&transaction(600)).await.ends_with("limit for requests is reached\r\n"));
+    });
+}
+
+#[test]
+fn info_shows_memory_and_lookups() {
+    run(async {
+        let mut talk = Talk::new(None);
+        talk.say(&format!("MGET{}; GET far; SET a 1", " near".repeat(8))).await;
+        let said = talk.say("INFO memory stats").await;
+        for line in [
+            "used_memory:3145728",
+            "used_memory_peak_human:4.00M",
+            "keyspace_hits:8",
+            "keyspace_misses:1",
+        ] {
+            assert!(said.contains(&format!("\n{line}\r")), "{line} in {said}");
+        }
+    });
+}
+
+#[test]
+fn a_copy_needs_rights_in_both_databases() {
+    run(async {
+        let mut talk = Talk::new(Some(rules("s", User::default())));
+        talk.says(&[
+            ("AUTH kv1.shop.s", "+OK"),
+            ("COPY a b DB 1", "-NOPERM"),
+            ("SELECT 1; COPY a b DB 0", "+OK\r\n:0"),
+            ("RENAME a b", "-NOPERM"),
+            ("SELECT 2; COPY a b DB 0", "+OK\r\n-NOPERM"),
+        ])
+        .await;
     });
 }
 
@@ -357,24 +422,6 @@ fn a_revoked_token_ends_and_a_certificate_needs_none() {
     });
 }
 
-#[test]
-fn answers_leave_in_order_also_where_the_connection_keeps_bytes_back() {
-    run(async {
-        let patience = Duration::from_secs(5);
-        let limits = Limits { connections_max: 1, write_timeout: patience, rest_timeout: patience };
-        let (server, (_open, drain)) = (Server::new(port(None), limits), watch::channel(false));
-        let (mut client, stream) = tokio::io::duplex(1 << 10);
-        tokio::task::spawn_local(async move {
-            server.talk(&mut BufWriter::new(stream), (1, Rc::default()), drain).await
-        });
-        client.write_all(b"SET b 1\r\nGET ''\r\nGET a\r\n").await.unwrap();
-        let expected = "+OK\r\n-ERR a key must be 1 to 4096 bytes\r\n$-1\r\n";
-        let mut said = vec![0; expected.len()];
-        tokio::time::timeout(patience, client.read_exact(&mut said)).await.unwrap().unwrap();
-        assert_eq!(String::from_utf8_lossy(&said), expected);
-    });
-}
-
 /// Commands that succeeded, that were the client's mistake, and that the node failed.
 fn outcomes(talk: &Talk, operation: Operation) -> [u64; 3] {
     let stats = talk.port.stats.requests.of(Protocol::Redis, operation);
@@ -385,9 +432,10 @@ fn outcomes(talk: &Talk, operation: Operation) -> [u64; 3] {
 fn commands_are_counted_by_operation_and_outcome() {
     run(async {
         let mut talk = Talk::new(None);
-        talk.say("GET a; SET a 1; GET ; PING; DEL a; NOSUCH; SCAN 0; RESET; QUIT; GET a").await;
-        assert_eq!(outcomes(&talk, Operation::Get), [1, 1, 0]);
-        assert_eq!(outcomes(&talk, Operation::Put), [1, 0, 0]);
+        talk.say("GET a; SET a 1; GET ; SET  1; PING; DEL a; NOSUCH; SCAN 0; RESET; QUIT; GET a")
+            .await;
+        assert_eq!(outcomes(&talk, Operation::Get), [2, 0, 0]);
+        assert_eq!(outcomes(&talk, Operation::Put), [1, 1, 0]);
         assert_eq!(outcomes(&talk, Operation::Delete), [1, 0, 0]);
         assert_eq!(outcomes(&talk, Operation::List), [0, 0, 1]);
         assert_eq!(outcomes(&talk, Operation::Other), [3, 1, 0]);
@@ -395,9 +443,9 @@ fn commands_are_counted_by_operation_and_outcome() {
         let problems: Vec<_> = stats.problems().filter(|(_, count)| *count > 0).collect();
         assert_eq!(problems, [("err", 2), ("tryagain", 1)]);
         let totals = [&stats.commands, &stats.errors, &stats.in_flight];
-        assert_eq!(totals.map(|count| count.load(Relaxed)), [9, 3, 0]);
+        assert_eq!(totals.map(|count| count.load(Relaxed)), [10, 3, 0]);
         let put = stats.requests.of(Protocol::Redis, Operation::Put);
-        assert_eq!((put.request_bytes.load(Relaxed), put.response_bytes.load(Relaxed)), (5, 5));
+        assert_eq!((put.request_bytes.load(Relaxed), put.response_bytes.load(Relaxed)), (9, 41));
     });
 }
 

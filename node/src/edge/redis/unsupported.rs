@@ -26,7 +26,7 @@ const GROUPS: &[(&str, &str)] = &[
         "Kvasir has no Pub/Sub or change notifications. try: poll the key",
     ),
     (
-        "rename renamenx copy move swapdb msetnx lcs sort sort_ro smove sinterstore sunionstore sdiffstore",
+        "move swapdb msetnx lcs sort sort_ro smove sinterstore sunionstore sdiffstore",
         "Kvasir has no atomic multi-key operations. try: read and write the keys separately",
     ),
     (
@@ -37,10 +37,10 @@ const GROUPS: &[(&str, &str)] = &[
     (
         "dump restore save bgsave bgrewriteaof lastsave",
         "Kvasir persists data continuously and does not read or write RDB, AOF or DUMP formats. \
-         try: `kvasir export` and `kvasir import` for Kvasir's own data",
+         try: `kvasir import redis://HOST/DB` to copy from a running Redis, or `kvasir backup`",
     ),
     (
-        "acl debug latency lolwut randomkey shutdown",
+        "acl debug lolwut randomkey shutdown",
         "it depends on Redis server internals. try: the node's metrics and admin API",
     ),
 ];

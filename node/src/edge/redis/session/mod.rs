@@ -3,7 +3,6 @@
 mod transaction;
 
 use std::rc::Rc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use kvasir_core::access::Rights;
@@ -12,7 +11,8 @@ use smallvec::SmallVec;
 
 use super::auth::{Caller, rights};
 use super::codec::Answer;
-use super::command::{Planned, integer};
+use super::command::{Planned, database, integer, value_too_long};
+use super::rename::Transfer;
 use super::reply_buffer::Out;
 use super::run::{Port, Sent};
 use super::stats::{PipelineStats, key_operation, session_operation};
@@ -25,14 +25,10 @@ use crate::edge::http::body::Taken;
 use crate::edge::stats::Operation;
 use crate::remote::Remote;
 
-/// Most commands of a transaction.
-const QUEUED_MAX: usize = 65_536;
 /// What Redis says here, by which clients find the way.
 const HELLO_FIRST: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO \
      <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at \
      the same time";
-/// What a word takes beside its bytes, about.
-const WORD_BYTES: usize = 64;
 
 /// A command that waits for EXEC.
 enum Queued {
@@ -67,6 +63,7 @@ pub struct Session {
     name: Bytes,
     /// Commands of the open transaction, with the memory that they take.
     queue: Option<Vec<(Queued, Taken)>>,
+    queued_bytes: usize,
     /// A command of the transaction was refused.
     void: bool,
     watch: Option<Watch>,
@@ -93,6 +90,7 @@ impl Session {
             database: 0,
             name,
             queue,
+            queued_bytes: 0,
             void: false,
             watch: None,
             ends: false,
@@ -136,23 +134,13 @@ impl Session {
                 (Ok(Queued::Session(args)), Some(_)) if ends_a_transaction(&args[0]) => {
                     self.session(port, &args, stats).await
                 }
-                (Ok(queued), Some(queue)) => {
-                    let bytes = args.iter().map(|word| word.len() + WORD_BYTES).sum();
-                    match port.budget.take(bytes).filter(|_| queue.len() < QUEUED_MAX) {
-                        Some(room) => {
-                            queue.push((queued, room));
-                            self.say(operation, &Answer::Word("QUEUED"), out, stats);
-                            continue;
-                        }
-                        None => {
-                            self.void = true;
-                            error(
-                                "TRYAGAIN nothing was stored: the transaction exceeds the memory \
-                                 or command limit. try: a shorter transaction",
-                            )
-                        }
+                (Ok(queued), Some(_)) => match self.enqueue(port, queued, &args) {
+                    Ok(()) => {
+                        self.say(operation, &Answer::Word("QUEUED"), out, stats);
+                        continue;
                     }
-                }
+                    Err(answer) => answer,
+                },
                 (Ok(Queued::Keys(..)), None) => unreachable!("taken along above"),
             };
             stats.completed(operation, &answer);
@@ -201,11 +189,7 @@ impl Session {
         args: &[Bytes],
     ) -> Result<Understood, Answer> {
         let Some(name) = args.first() else {
-            let most = port.value_max_bytes;
-            return Err(error(format!(
-                "ERR the command is too long: values are limited to {most} bytes \
-                 (http.value_max_bytes)"
-            )));
+            return Err(value_too_long(port.value_max_bytes));
         };
         let command: &Command = find(name).ok_or_else(|| error(unsupported::why(&args[0])))?;
         if !command.takes(args.len()) {
@@ -286,7 +270,7 @@ impl Session {
         match &name[..] {
             b"MULTI" if self.queue.is_some() => error("ERR MULTI calls can not be nested"),
             b"MULTI" => {
-                (self.queue, self.void) = (Some(Vec::new()), false);
+                (self.queue, self.queued_bytes, self.void) = (Some(Vec::new()), 0, false);
                 Answer::OK
             }
             b"DISCARD" => match self.queue.take() {
@@ -297,6 +281,9 @@ impl Session {
             b"WATCH" => return self.watch(port, &args[1..]).await.unwrap_or_else(|error| error),
             b"UNWATCH" => self.unwatch(),
             b"SCRIPT" => return port.script(args).await.unwrap_or_else(|error| error),
+            b"COPY" | b"RENAME" | b"RENAMENX" => {
+                return Box::pin(self.transfer(port, args)).await.unwrap_or_else(|error| error);
+            }
             b"SCAN" => return port.scan(self.database, args).await.unwrap_or_else(|error| error),
             b"KEYS" => {
                 return port.keys(self.database, &args[1]).await.unwrap_or_else(|error| error);
@@ -328,11 +315,26 @@ impl Session {
                 };
                 let keyspace =
                     port.keyspace((0..DATABASES.len() as u8).filter(shown).collect()).await;
-                let (now, ever) = (stats.connections.load(Relaxed), stats.commands.load(Relaxed));
-                info::info(&port.about, (now, ever), keyspace, &args[1..])
+                info::info(&port.about, stats, keyspace, &args[1..])
             }
             _ => self.simple(port, args),
         }
+    }
+
+    async fn transfer<C: Coordinator + 'static>(
+        &self,
+        port: &Port<C>,
+        args: &[Bytes],
+    ) -> Result<Answer, Answer> {
+        let transfer = Transfer::parse(self.database, args)?;
+        let both = Rights::READ | Rights::WRITE;
+        let (command, on_source) =
+            if transfer.deletes_source { ("rename", both) } else { ("copy", Rights::READ) };
+        if !port.access.is_open() {
+            self.caller.may(&port.access, command, (transfer.from.0, on_source))?;
+            self.caller.may(&port.access, command, (transfer.to.0, both))?;
+        }
+        port.transfer(&transfer).await
     }
 
     /// One that needs nobody else.
@@ -349,18 +351,10 @@ impl Session {
                 *self = Self::of(self.id, self.caller.anew());
                 Answer::Word("RESET")
             }
-            (b"SELECT", _) => match integer(&args[1]) {
-                Ok(number) => {
-                    match u8::try_from(number)
-                        .ok()
-                        .filter(|number| usize::from(*number) < DATABASES.len())
-                    {
-                        Some(database) => {
-                            self.database = database;
-                            Answer::OK
-                        }
-                        None => error("ERR DB index is out of range"),
-                    }
+            (b"SELECT", _) => match database(&args[1]) {
+                Ok(database) => {
+                    self.database = database;
+                    Answer::OK
                 }
                 Err(error) => error,
             },
@@ -375,8 +369,8 @@ impl Session {
             (b"CONFIG", _) => info::config(args, port.value_max_bytes),
             (b"TIME", _) => info::time((port.wall_ms)()),
             (b"CLUSTER", _) => error("ERR This instance has cluster support disabled"),
-            (b"MODULE" | b"SLOWLOG", _) => match &args[1].to_ascii_uppercase()[..] {
-                b"LIST" | b"GET" => Answer::List(Vec::new()),
+            (b"MODULE" | b"SLOWLOG" | b"LATENCY", _) => match &args[1].to_ascii_uppercase()[..] {
+                b"LIST" | b"GET" | b"LATEST" => Answer::List(Vec::new()),
                 b"LEN" => Answer::Number(0),
                 _ => error("ERR unknown subcommand"),
             },

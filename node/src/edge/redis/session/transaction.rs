@@ -13,7 +13,36 @@ use super::{Queued, Session, error};
 use crate::backpressure::Unread;
 use crate::coordinator::Coordinator;
 
+/// Most commands of a transaction.
+const QUEUED_MAX: usize = 1_000_000;
+/// What a word takes beside its bytes, about.
+const WORD_BYTES: usize = 64;
+
 impl Session {
+    /// Keeps a command for `EXEC`. A refusal voids the transaction.
+    pub(super) fn enqueue<C: Coordinator + 'static>(
+        &mut self,
+        port: &Port<C>,
+        queued: Queued,
+        args: &[Bytes],
+    ) -> Result<(), Answer> {
+        let bytes = args.iter().map(|word| word.len() + WORD_BYTES).sum();
+        let queue = self.queue.get_or_insert_default();
+        self.queued_bytes += bytes;
+        let refusal = match port.budget.take(bytes) {
+            _ if queue.len() >= QUEUED_MAX => {
+                format!("ERR a transaction is limited to {QUEUED_MAX} commands. try: a shorter one")
+            }
+            Some(room) => {
+                queue.push((queued, room));
+                return Ok(());
+            }
+            None => port.no_memory("transaction", self.queued_bytes),
+        };
+        self.void = true;
+        Err(error(refusal))
+    }
+
     pub(super) async fn watch<C: Coordinator + 'static>(
         &mut self,
         port: &Port<C>,
@@ -137,11 +166,6 @@ impl Session {
 }
 
 impl<C: Coordinator + 'static> Port<C> {
-    /// A sum for what commands show until it is written down.
-    pub(super) fn shown(&self) -> Rc<Unread> {
-        Rc::new(Unread::of(self.gate.pressure().answers()))
-    }
-
     async fn run_all(
         &self,
         database: u8,
@@ -157,7 +181,6 @@ impl<C: Coordinator + 'static> Port<C> {
 
 /// Whether a command that is not made of steps reads or changes keys, or chooses their database.
 fn reaches_keys(name: &[u8]) -> bool {
-    let names: [&[u8]; 7] =
-        [b"select", b"flushdb", b"flushall", b"scan", b"keys", b"dbsize", b"info"];
-    names.iter().any(|one| name.eq_ignore_ascii_case(one))
+    let names = "select flushdb flushall scan keys dbsize info copy rename renamenx";
+    names.split(' ').any(|one| name.eq_ignore_ascii_case(one.as_bytes()))
 }

@@ -1,0 +1,48 @@
+//! Settings of the Redis interface.
+
+use kvasir_core::limits::{VALUE_DEFAULT_MAX_BYTES, VALUE_HARD_MAX_BYTES};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::{Config, Size};
+
+/// The Redis interface. It uses the timeouts and memory limits of the `http` section.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct RedisConfig {
+    /// Listen address (`host:port`) for Redis clients, such as `127.0.0.1:6379`. If unset, the
+    /// interface is disabled. Must be a loopback address unless `access.file` is set.
+    pub listen: Option<String>,
+    /// Maximum Redis connections per worker. Further connections are rejected.
+    pub connections_max: u32,
+    /// Maximum size of a value, up to 16 MiB. If unset, 16 MiB, or `http.value_max_bytes` if that
+    /// is below its default.
+    pub value_max_bytes: Option<Size>,
+    /// Maximum total size of the commands that a connection buffers while its client does not read
+    /// replies. Beyond it, they and all later ones get an error.
+    pub pipeline_max_bytes: Size,
+    /// Maximum total size of the messages that wait for one subscriber. Beyond it, the subscriber
+    /// is disconnected.
+    pub subscriber_max_bytes: Size,
+}
+
+impl Default for RedisConfig {
+    fn default() -> Self {
+        Self {
+            listen: None,
+            connections_max: 1_024,
+            value_max_bytes: None,
+            pipeline_max_bytes: Size(64 << 20),
+            subscriber_max_bytes: Size(32 << 20),
+        }
+    }
+}
+
+impl Config {
+    /// The largest value of the Redis interface. Whoever lowered the limit of HTTP meant both.
+    pub fn redis_value_max_bytes(&self) -> Size {
+        let lowered =
+            Some(self.http.value_max_bytes).filter(|size| size.0 < VALUE_DEFAULT_MAX_BYTES as u64);
+        self.redis.value_max_bytes.or(lowered).unwrap_or(Size(VALUE_HARD_MAX_BYTES as u64))
+    }
+}
