@@ -34,15 +34,19 @@ node:
 http:
   # Listen address (host:port) of the HTTP API.
   listen: 127.0.0.1:8098
-  # Maximum size of a value, up to 16 MiB.
+  # Maximum size of a value, up to 16 MiB. The buckets of Redis databases also take what the Redis
+  # interface does.
   value_max_bytes: 1MiB
   # Timeout of requests that do not specify one.
   timeout: 5s
-  # Maximum timeout that a request may specify, up to 10 minutes.
+  # Maximum timeout or wait that a request may specify, up to 10 minutes.
   timeout_max: 1m
   # Maximum HTTP connections per worker. At the limit, the longest-idle connection is closed; if
   # none has been idle for a second, the new one is rejected.
   connections_max: 4096
+  # Additional connections per worker for clients that watch keys with wait. These may also use half
+  # of http.connections_max; further ones get 503 overloaded.
+  watch_connections: 8192
   # Maximum concurrent requests per worker. Further requests get 503 overloaded.
   requests_max: 1024
   # Maximum total size of buffered request bodies per worker. Further requests get 503.
@@ -63,14 +67,22 @@ http:
   # Origins from which browsers may use the HTTP API, such as https://shop.example, or "*" for all.
   origins: []
 
-# The Redis interface. It uses the value size, request timeout and memory limits of the `http`
-# section.
+# The Redis interface. It uses the timeouts and memory limits of the `http` section.
 redis:
   # Listen address (host:port) for Redis clients, such as 127.0.0.1:6379. If null, the interface is
   # disabled. Must be a loopback address unless access.file is set.
   listen: null
   # Maximum Redis connections per worker. Further connections are rejected.
   connections_max: 1024
+  # Maximum size of a value, up to 16 MiB. If null, 16 MiB, or http.value_max_bytes if that is below
+  # its default.
+  value_max_bytes: null
+  # Maximum total size of the commands that a connection buffers while its client does not read
+  # replies. Beyond it, they and all later ones get an error.
+  pipeline_max_bytes: 64MiB
+  # Maximum total size of the messages that wait for one subscriber. Beyond it, the subscriber is
+  # disconnected.
+  subscriber_max_bytes: 32MiB
 
 # Traffic between nodes.
 peer:

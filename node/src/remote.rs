@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use kvasir_core::access::User;
+use tokio::sync::OwnedSemaphorePermit;
 
 /// The other end of an accepted connection, and what it has proven about itself.
 #[derive(Debug, Default, Clone)]
@@ -16,6 +17,8 @@ pub struct Remote {
     pub address: String,
     /// Who it turned out to be by what it showed last, so that the next request need not prove it again.
     pub known: RefCell<Option<Arc<Known>>>,
+    /// Held by a connection that has watched a key.
+    pub watch_slot: OnceCell<Arc<OwnedSemaphorePermit>>,
     shown: OnceCell<Shown>,
     made_under: OnceCell<(Arc<AtomicU64>, u64)>,
 }

@@ -16,7 +16,8 @@ use crate::edge::access::Access;
 use crate::edge::http::stats::HttpStats;
 use crate::edge::redis::stats::RedisStats;
 use crate::peer::{Me, PeerStats};
-use crate::replica::{Holder, Moving, Replica, StandIns, Views};
+use crate::pubsub::Hub;
+use crate::replica::{Holder, Moving, Replica, StandIns, Views, Watches};
 use crate::tls::Tls;
 
 /// See the head of this file.
@@ -53,6 +54,9 @@ pub struct Shared {
     pub coordination: Arc<Metrics>,
     /// What they share to run the requests of a key one after the other.
     pub serial: Arc<Serial>,
+    /// Who waits for changes of keys.
+    pub watches: Arc<Watches>,
+    pub pubsub: Arc<Hub>,
     /// Counters of the client port.
     pub http_stats: Arc<HttpStats>,
     /// Counters of the port for Redis clients.

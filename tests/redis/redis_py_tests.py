@@ -10,8 +10,7 @@ LEFT_OUT = {
     "lists, sorted sets, streams and geospatial indexes need a leader": """
         binary_lists bl.* br.* bz.* callback_error_.* command_on_invalid_key_type exec_error_in_response floating_.* geo.*
         li.* ll.* lm.* lp.* lr.* lset lt.* pipeline rp.* scan_type type unmapped_error_.* x.* z.*""",
-    "atomic multi-key operations are not supported": """
-        copy.* lcs msetnx rename.* s(diff|inter|union)store smove sort.*""",
+    "atomic multi-key operations are not supported": "lcs msetnx s(diff|inter|union)store smove sort.*",
     "WATCH is limited to one key, and MONITOR is not supported": "transaction_callable unwatch watch_.*",
     "users, passwords and settings are managed in the node's configuration": """
         acl_.* auth client_kill_filter_by_user config_.* exec_error_in_pipeline_redacts_.* slowlog_.*""",

@@ -30,6 +30,7 @@ pub mod simulate;
 mod state_file;
 pub mod token;
 pub mod values;
+pub mod watch;
 
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -58,6 +59,8 @@ pub enum Word {
     Get(values::Get),
     /// Delete a key
     Del(values::Del),
+    /// Print the value of a key whenever it changes
+    Watch(watch::Watch),
     /// List the keys of a bucket
     Ls(ls::Ls),
     /// Import keys from a CSV, TSV or JSON file
@@ -210,6 +213,7 @@ async fn dispatch(word: &Word) -> Result<Exit, Failure> {
         Word::Put(arguments) => values::put(arguments).await,
         Word::Get(arguments) => values::get(arguments).await,
         Word::Del(arguments) => values::del(arguments).await,
+        Word::Watch(arguments) => watch::watch(arguments).await,
         Word::Ls(arguments) => ls::ls(arguments).await,
         Word::Import(arguments) => import::import(arguments).await,
         Word::Export(arguments) => export::export(arguments).await,

@@ -21,10 +21,10 @@ use super::failure::{Exit, Failure};
 use super::output::{self, Format};
 use super::{Target, siblings};
 
-const CONTEXT: &str = "x-kvasir-context";
+pub(crate) const CONTEXT: &str = "x-kvasir-context";
 const ACKS: &str = "x-kvasir-acks";
 const REPLICAS: &str = "x-kvasir-replicas";
-const TTL: &str = "x-kvasir-ttl";
+pub(crate) const TTL: &str = "x-kvasir-ttl";
 
 /// Options of all single-key commands.
 #[derive(Debug, Clone, Args)]

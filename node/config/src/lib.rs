@@ -129,9 +129,9 @@ pub struct HttpConfig {
     /// Maximum HTTP connections per worker. At the limit, the longest-idle connection is closed; if
     /// none has been idle for a second, the new one is rejected.
     pub connections_max: u32,
-    /// Maximum connections per worker that watch keys with `wait`, in addition to
-    /// `http.connections_max`. Further watches get 503 `overloaded`.
-    pub watchers_max: u32,
+    /// Additional connections per worker for clients that watch keys with `wait`. These may also use
+    /// half of `http.connections_max`; further ones get 503 `overloaded`.
+    pub watch_connections: u32,
     /// Maximum concurrent requests per worker. Further requests get 503 `overloaded`.
     pub requests_max: u32,
     /// Maximum total size of buffered request bodies per worker. Further requests get 503.
@@ -162,7 +162,7 @@ impl Default for HttpConfig {
             timeout: Duration::from_millis(5_000),
             timeout_max: Duration::from_millis(60_000),
             connections_max: 4_096,
-            watchers_max: 8_192,
+            watch_connections: 8_192,
             requests_max: 1_024,
             bodies_max_bytes: Size(256 << 20),
             answers_max_bytes: Size(256 << 20),

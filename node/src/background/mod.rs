@@ -1,12 +1,13 @@
 //! Background replica maintenance, run on one worker: hinted handoff ([`hinted_handoff`]),
 //! streaming of moving partitions ([`streaming`]), anti-entropy ([`anti_entropy`],
-//! [`merkle_scrub`]) and tombstone reclaim ([`reclaim`]).
+//! [`merkle_scrub`]) and tombstone reclaim ([`reclaim`]). [`notify`] tells watchers of changes.
 
 pub mod anti_entropy;
 pub mod anti_entropy_state;
 pub mod handoff_schedule;
 pub mod hinted_handoff;
 pub mod merkle_scrub;
+pub mod notify;
 pub mod purge;
 pub mod reclaim;
 pub mod recount;

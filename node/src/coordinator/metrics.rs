@@ -42,6 +42,8 @@ pub struct Metrics {
     pub lease_fallbacks: AtomicU64,
     /// Runs of scripts that exceeded a limit or touched another key.
     pub scripts_aborted: AtomicU64,
+    /// Reads of watched keys.
+    pub watch_reads: AtomicU64,
 }
 
 impl Metrics {

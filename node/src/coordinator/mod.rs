@@ -17,7 +17,7 @@
 //! batches them with those of all other keys. Another kind of operation needs just these two things.
 //!
 //! `list` walks the ring partition by partition (`scan`), and `state` tells whether a part of it has changed. `survey`
-//! asks all members for their counts, or for a script.
+//! asks all members for their counts, or for a script. `watch` reads a key again whenever an owner says that it has changed.
 //!
 //! Invariants: a write that fails before it has a dot is *not applied*; after that, any failure is *unknown*. A quorum read
 //! returns only what a quorum holds.
@@ -61,6 +61,7 @@ mod state;
 mod survey;
 mod update;
 mod vote;
+mod watch;
 pub mod wire;
 mod witnesses;
 mod worker;
@@ -88,6 +89,13 @@ pub use crate::peer::ScriptRequest;
 impl Coordinator for Worker {
     fn get(&self, request: GetRequest) -> LocalBoxFuture<'_, Result<GetOutcome, RequestError>> {
         Box::pin(route::get(self, request))
+    }
+
+    fn watch(
+        &self,
+        request: WatchRequest,
+    ) -> LocalBoxFuture<'_, Result<Option<GetOutcome>, RequestError>> {
+        Box::pin(watch::watch(self, request))
     }
 
     fn put(&self, request: PutRequest) -> LocalBoxFuture<'_, Result<PutOutcome, RequestError>> {

@@ -15,7 +15,7 @@ use kvasir_core::usage::{ClusterUsage, Selection};
 use kvasir_core::version::{Life, Script, Shape, SiblingSet, Step, Told, View, shape};
 use tokio::time::Instant;
 
-use super::conditions::Conditions;
+use super::conditions::{Conditions, Tags};
 use super::error::RequestError;
 use crate::peer::ScriptRequest;
 
@@ -45,6 +45,18 @@ pub struct GetRequest {
     pub sloppy: Option<bool>,
     /// When the client stops waiting.
     pub deadline: Instant,
+}
+
+/// Read one key when it holds something that the client has not seen.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WatchRequest {
+    /// Each read has as much time as this has at the beginning.
+    pub get: GetRequest,
+    /// The causal token of what the client has seen, still encoded.
+    pub token: Option<String>,
+    /// The ETags that it has seen.
+    pub etags: Option<Tags>,
+    pub wait: Duration,
 }
 
 /// Store one value.
@@ -162,6 +174,16 @@ pub struct GetOutcome {
     pub replicas: u32,
     /// The coordinator's wall clock in Unix milliseconds, by which expiry is judged.
     pub now_ms: u64,
+}
+
+impl GetOutcome {
+    /// What the bucket's mode shows of the set.
+    pub fn view(&self) -> View<'_> {
+        match self.showing {
+            Showing::Siblings => self.set.view(self.now_ms),
+            Showing::LastWriteWins => self.set.latest_view(self.now_ms),
+        }
+    }
 }
 
 /// Who acknowledged a write, and what that promises.
@@ -397,6 +419,13 @@ pub trait Interpreter {
 pub trait Coordinator {
     /// Reads one key.
     fn get(&self, request: GetRequest) -> LocalBoxFuture<'_, Result<GetOutcome, RequestError>>;
+    /// Reads one key as soon as it holds something new; none if it does not within the wait.
+    fn watch(
+        &self,
+        request: WatchRequest,
+    ) -> LocalBoxFuture<'_, Result<Option<GetOutcome>, RequestError>> {
+        Box::pin(async { self.get(request.get).await.map(Some) })
+    }
     /// Writes one key.
     fn put(&self, request: PutRequest) -> LocalBoxFuture<'_, Result<PutOutcome, RequestError>>;
     /// Deletes one key.

@@ -25,7 +25,7 @@ use crate::batcher::Batcher;
 use crate::peer::{Answer, Peers, Refusal, Reply, Request};
 use crate::planted::{Bug, Planted};
 use crate::replica::view::OtherVersion;
-use crate::replica::{Acceptor, Pass, Replica, StandIns, View, Views};
+use crate::replica::{Acceptor, Pass, Replica, StandIns, View, Views, Watches};
 
 /// Before a node with an outdated cluster document is asked again.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -51,6 +51,8 @@ pub struct Worker {
     pub placements: Rc<RefCell<Placements>>,
     /// Shared by all workers.
     pub serial: Arc<Serial>,
+    /// Shared by all workers.
+    pub watches: Arc<Watches>,
     pub interpreter: Rc<dyn Interpreter>,
     /// A bug planted by a test.
     pub planted: Planted,

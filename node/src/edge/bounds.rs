@@ -15,6 +15,7 @@ use crate::edge::http::open_connections::LEAVING_MAX;
 use crate::edge::http::server::REFUSALS_MAX;
 use crate::edge::redis;
 use crate::peer::{Class, ListenerLimits, PoolLimits};
+use crate::pubsub;
 
 /// Descriptors that a process has for other things than client connections, peers and tables: the admin
 /// port, logs, small files, runtimes.
@@ -25,6 +26,8 @@ const FILES_MIN: u64 = 128;
 pub const READERS: usize = 8;
 /// Connections of each kind and worker below which a node is of no use.
 const USEFUL: u64 = 16;
+/// Peer connections of a worker that are never given up for watchers: enough for 300 members.
+const PEERS_KEPT: u32 = 1_024;
 
 /// What the configuration bounds, for all workers together.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,6 +80,7 @@ pub fn http(config: &Config) -> HttpLimits {
         timeout_default: http.timeout.0,
         timeout_max: http.timeout_max.0,
         connections_max: http.connections_max as usize,
+        watch_connections: http.watch_connections as usize,
         bodies_max_bytes: http.bodies_max_bytes.bytes(),
         answers_max_bytes: http.answers_max_bytes.0,
         head_timeout: http.head_timeout.0,
@@ -95,6 +99,14 @@ pub fn redis(config: &Config) -> redis::server::Limits {
         pipeline_max_bytes: config.redis.pipeline_max_bytes.bytes(),
         rest_timeout: config.http.body_timeout.0,
         write_timeout: config.http.write_timeout.0,
+    }
+}
+
+/// The bounds of the messages that wait for subscribers.
+pub fn pubsub(config: &Config) -> pubsub::Limits {
+    pubsub::Limits {
+        subscriber: config.redis.subscriber_max_bytes.0,
+        node: config.http.answers_max_bytes.0,
     }
 }
 
@@ -157,7 +169,11 @@ pub fn all(config: &Config, workers: u64, members: u64) -> Bounds {
             ("tree", tree),
             ("bodies", body_bytes),
             ("answers", answer_bytes),
-            ("heads", each(http.connections_max) * HEAD_MAX_BYTES as u64),
+            (
+                "heads",
+                each(http.connections_max.saturating_add(http.watch_connections))
+                    * HEAD_MAX_BYTES as u64,
+            ),
             ("peer_requests", workers * requests),
             ("peer_replies", reply_bytes),
             ("peer_calls", call_bytes),
@@ -190,7 +206,7 @@ fn fitted(mut config: Config, workers: u64, limit: u64) -> Result<Config, TooFew
     let (http, peer) = (&mut config.http.connections_max, &mut config.peer.connections_max);
     // Connections to others are about as many as those from them.
     if u64::from(*http) + 2 * u64::from(*peer) <= left {
-        return Ok(config);
+        return Ok(fit_watchers(config, left));
     }
     let clients = (left / 2).min(u64::from(*http));
     let nodes = ((left - clients) / 2).min(u64::from(*peer));
@@ -206,7 +222,17 @@ fn fitted(mut config: Config, workers: u64, limit: u64) -> Result<Config, TooFew
          `ulimit -n`"
     );
     (*http, *peer) = (clients as u32, nodes as u32);
-    Ok(config)
+    Ok(fit_watchers(config, left))
+}
+
+/// Watchers get what is left of a worker's descriptors, and those of peer connections that few clusters need.
+fn fit_watchers(mut config: Config, descriptors: u64) -> Config {
+    let (http, peer) = (&mut config.http, &mut config.peer.connections_max);
+    let left = |peer: u32| descriptors - u64::from(http.connections_max) - 2 * u64::from(peer);
+    let missing = u64::from(http.watch_connections).saturating_sub(left(*peer));
+    *peer -= (missing.div_ceil(2) as u32).min(peer.saturating_sub(PEERS_KEPT));
+    http.watch_connections = left(*peer).min(http.watch_connections.into()) as u32;
+    config
 }
 
 #[cfg(test)]
@@ -229,6 +255,9 @@ mod tests {
             + 2 * (REFUSALS_MAX + LEAVING_MAX) as u64
             + 1_024;
         assert!((4_000..=4_096).contains(&all), "{all} of 4,096 are used");
+        let common = fitted(40_000).unwrap();
+        let (http, peer) = (common.http, common.peer.connections_max);
+        assert_eq!((http.connections_max, http.watch_connections, peer), (4_096, 8_192, 1_164));
         let error = fitted(256).unwrap_err().to_string();
         assert!(error.contains("256") && error.contains("ulimit -n"), "{error}");
     }

@@ -15,6 +15,8 @@ pub const LATENCY_BOUNDS_US: [u64; 14] = [
 pub enum Operation {
     /// A read of keys.
     Get,
+    /// A read that waits for a change.
+    Watch,
     /// A write of keys.
     Put,
     /// A deletion of keys.
@@ -33,8 +35,9 @@ pub enum Operation {
 
 impl Operation {
     /// Every operation.
-    pub const ALL: [Operation; 8] = [
+    pub const ALL: [Operation; 9] = [
         Self::Get,
+        Self::Watch,
         Self::Put,
         Self::Delete,
         Self::List,
@@ -48,6 +51,7 @@ impl Operation {
     pub fn name(self) -> &'static str {
         match self {
             Self::Get => "get",
+            Self::Watch => "watch",
             Self::Put => "put",
             Self::Delete => "delete",
             Self::List => "list",

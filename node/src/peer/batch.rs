@@ -59,12 +59,16 @@ pub enum Operation {
         as_fallback: bool,
         early_ms: u32,
     },
-    /// Promise this ballot, and return the sibling set. This operation and those below are sent only for buckets with atomic
+    /// Promise this ballot, and return the sibling set. This operation and the next two are sent only for buckets with atomic
     /// operations, which a cluster with a node of protocol 1 does not have.
     Prepare(Ballot),
     /// Vote for this encoded open proposal, and sync it.
     Accept(Bytes),
     Lease(LeaseOperation),
+    /// Notify the sender of the next change within this time. A node of protocol 1 refuses it.
+    Watch {
+        for_ms: u32,
+    },
 }
 
 /// A batch of requests that holds the lease of its key, or asks for it.
@@ -124,7 +128,7 @@ pub struct Many<T> {
 impl Operation {
     /// Whether it changes nothing.
     pub fn only_reads(&self) -> bool {
-        matches!(self, Self::Read | Self::ReadDigest(_) | Self::ReadFallback)
+        matches!(self, Self::Read | Self::ReadDigest(_) | Self::ReadFallback | Self::Watch { .. })
     }
 }
 

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::batch::{self, Item, LeaseHolder, Many, Offer, Operation, RELAY_MAX};
 use super::body::{BodyError, bounded, decode, encode};
 use super::frame::Class;
+use super::pubsub::{PubSubReply, PubSubRequest};
 pub use super::refusal::Refusal;
 use crate::backpressure::Work;
 
@@ -130,6 +131,10 @@ pub enum Request {
     Usage { epoch: u64, selection: Selection },
     /// Since 0.7.
     Script(ScriptRequest),
+    /// Since 0.7.
+    PubSub(PubSubRequest),
+    /// The keys with these hashes have changed since [`Operation::Watch`]. Since 0.7.
+    Changed(Vec<u64>),
 }
 
 /// About the Lua scripts that a node has cached.
@@ -266,6 +271,8 @@ pub enum Reply {
     Lease(Option<LeaseHolder>),
     /// The response to [`Request::Script`].
     Script(Option<Bytes>),
+    /// The response to [`Request::PubSub`].
+    PubSub(PubSubReply),
 }
 
 impl From<Result<Option<Outranked>, Refusal>> for Told {
@@ -324,6 +331,8 @@ impl Request {
             | Self::ApplyAll { .. }
             | Self::Sum(_)
             | Self::Script(_)
+            | Self::PubSub(_)
+            | Self::Changed(_)
             | Self::Reclaim(_) => Class::Data,
             // The control thread asks for it, and has no other connections.
             Self::Usage { selection: Selection::Node, .. } => Class::Control,
@@ -363,6 +372,8 @@ impl Request {
             | Self::Sum(_)
             | Self::Usage { .. }
             | Self::Script(_)
+            | Self::PubSub(_)
+            | Self::Changed(_)
             | Self::Relay(_) => Some(Work::Replica),
         }
     }
@@ -412,6 +423,8 @@ impl Request {
             Self::Batch(_) => "batch",
             Self::Usage { .. } => "usage",
             Self::Script(_) => "script",
+            Self::PubSub(_) => "pubsub",
+            Self::Changed(_) => "changed",
             Self::ApplyAll { .. } => "apply_all",
             Self::Sum(_) => "sum",
             Self::ReadKeyedDigests(_) => "read_keyed_digests",
@@ -462,6 +475,8 @@ impl Request {
             | Self::Retired
             | Self::Usage { .. }
             | Self::Script(_)
+            | Self::PubSub(_)
+            | Self::Changed(_)
             | Self::Reclaim(_) => {}
         }
         Ok(request)
@@ -523,6 +538,7 @@ impl Reply {
             Self::Usage(_) => "usage",
             Self::Lease(_) => "lease",
             Self::Script(_) => "script",
+            Self::PubSub(_) => "pubsub",
             Self::Sum(_) => "sum",
         }
     }

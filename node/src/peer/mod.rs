@@ -24,6 +24,7 @@ pub mod message;
 mod outbox;
 mod parts;
 pub mod pool;
+pub mod pubsub;
 mod reader;
 mod refusal;
 pub mod shared;

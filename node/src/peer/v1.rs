@@ -72,7 +72,10 @@ pub(super) fn single(Item { key, operation, .. }: Item) -> Request {
         Operation::Coordinate { request, as_fallback: false, .. } => Request::Coordinate(request),
         Operation::Coordinate { request, .. } => Request::CoordinateAsStandIn(request),
         // The peer refuses it.
-        Operation::Prepare(_) | Operation::Accept(_) | Operation::Lease(_) => Request::Retired,
+        Operation::Prepare(_)
+        | Operation::Accept(_)
+        | Operation::Lease(_)
+        | Operation::Watch { .. } => Request::Retired,
     }
 }
 

@@ -42,6 +42,7 @@ enum Started<'a> {
 /// What the operations of a batch start under. While it exists, no newer cluster document is fenced.
 struct Scope<'a> {
     handler: &'a Handler,
+    from: NodeId,
     head: Incoming,
     view: Arc<View>,
     formed: Arc<Formed>,
@@ -128,10 +129,20 @@ impl Handler {
         keys(|operation| matches!(operation, Operation::Read | Operation::ReadDigest(None)))
             .for_each(|key| replica.trees().tree().prepare(key.hash()));
         replica.store().prefetch(keys(|operation| {
-            matches!(operation, Operation::ReadDigest(Some(_)) | Operation::Lease(_))
+            matches!(
+                operation,
+                Operation::ReadDigest(Some(_)) | Operation::Lease(_) | Operation::Watch { .. }
+            )
         }));
-        let scope =
-            Rc::new(Scope { handler: self, head, view, formed, listed: self.listed(from), _pass });
+        let scope = Rc::new(Scope {
+            handler: self,
+            from,
+            head,
+            view,
+            formed,
+            listed: self.listed(from),
+            _pass,
+        });
         let unstarted = Some((scope, items.into_iter().enumerate()));
         Serving { unstarted, logged: VecDeque::new(), running: FuturesUnordered::new() }
             .boxed_local()
@@ -207,6 +218,10 @@ impl<'a> Scope<'a> {
                 Ok(write) => Started::Logged(write?),
                 Err(write) => run(async move { Ok(synced(write.await?).await) }),
             },
+            Operation::Watch { for_ms } => {
+                worker.serve_watch(key.hash(), self.from, Duration::from_millis(for_ms.into()))?;
+                Started::Done(Reply::Applied)
+            }
             Operation::Lease(lease) => {
                 start(async move { Ok(Reply::Lease(worker.serve_lease(&key, lease).await)) })?
             }
@@ -263,6 +278,8 @@ impl<'a> Scope<'a> {
             | Operation::Accept(_) => Duty::Store,
             // Nothing rests on who grants it.
             Operation::Lease(_) => return self.listed.clone(),
+            // It also holds for a replica that is still to come here.
+            Operation::Watch { .. } => return Ok(()),
             Operation::ReadFallback | Operation::WriteFallback(_) => Duty::StandIn,
             // A coordinator plans by its own document.
             Operation::Coordinate { as_fallback, .. }

@@ -32,6 +32,7 @@ use crate::peer::{
     ScriptRequest,
 };
 use crate::planted::Bug;
+use crate::pubsub::Hub;
 use crate::replica::{Duty, Holder, Moving, Pass, View, moving};
 
 /// How long a request waits for a document that its sender knows already.
@@ -45,6 +46,7 @@ pub struct Handler {
     pub control: ControlHandle,
     /// This node as one of the owners that reclaim asks.
     pub holder: Arc<Holder>,
+    pub pubsub: Arc<Hub>,
     /// What this node did for the moves of its partitions.
     pub moving: Arc<Moving>,
     /// What clients of this node wait, for the pace of copies.
@@ -114,6 +116,11 @@ impl Handler {
             Request::MoveReport => self.report_moves(),
             Request::Usage { epoch, selection } => self.usage(from, epoch, &selection).await,
             Request::Script(request) => self.script(from, request),
+            Request::PubSub(request) => Ok(Reply::PubSub(self.pubsub.serve(from, request))),
+            Request::Changed(keys) => {
+                self.worker.watches.wake(&keys);
+                Ok(Reply::Applied)
+            }
             about_keys => self.serve_v1(from, about_keys, head).await,
         };
         done.unwrap_or_else(Reply::Refused)
@@ -276,4 +283,4 @@ fn set_of(bytes: &Bytes) -> Result<SiblingSet, Refusal> {
 #[cfg(test)]
 mod digests_tests;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

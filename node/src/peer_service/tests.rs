@@ -41,7 +41,7 @@ pub(super) fn id(number: u8) -> NodeId {
 }
 
 /// Nodes 1 and 2 hold the copies of `here`, node 3 that of `there`.
-fn document() -> Document {
+pub(crate) fn document() -> Document {
     document_of(&[("here", 2), ("there", 1)])
 }
 
@@ -115,10 +115,16 @@ pub(super) fn node(number: u8, document: Document, net: &MemoryNet) -> Handler {
         fetch: Rc::new(|_, _| {}),
         serial: Arc::new(serial(&replica)),
         interpreter: Rc::new(crate::edge::redis::lua::Lua::new(1_000)),
+        watches: Arc::default(),
         planted: Planted::default(),
     });
     Handler {
         worker,
+        pubsub: Arc::new(Hub::new(
+            1,
+            crate::pubsub::Limits { subscriber: 0, node: 0 },
+            Arc::default(),
+        )),
         control: ControlHandle::new().0,
         holder: Arc::new(Holder::new(replica, 1)),
         moving: Arc::new(Moving::new(1 << 20, None)),

@@ -28,6 +28,7 @@ mod sweep;
 mod usage;
 mod usage_report;
 pub mod view;
+mod watches;
 
 pub use acceptor::Acceptor;
 pub use error::LocalError;
@@ -43,3 +44,4 @@ pub use order::{Minted, Order, Size, Writes};
 pub use reclaim::Holder;
 pub use usage::Usage;
 pub use view::{Duty, Formed, Member, OtherVersion, Pass, View, Views};
+pub use watches::Watches;

@@ -1,4 +1,4 @@
-//! What the store tells of each change: the Merkle tree and the counts.
+//! What the store tells of each change: the Merkle tree, the counts and the watchers.
 //!
 //! The saved state is the byte 2, the counts, then the tree. Versions before 0.7 saved the tree alone, which begins with 1.
 
@@ -9,16 +9,18 @@ use kvasir_storage::{Observer, TableKey};
 
 use super::merkle_tree::Trees;
 use super::usage::Usage;
+use super::watches::Watches;
 
 const VERSION: u8 = 2;
 
 /// See the module.
-pub struct Observers(pub Arc<Trees>, pub Arc<Usage>);
+pub struct Observers(pub Arc<Trees>, pub Arc<Usage>, pub Arc<Watches>);
 
 impl Observer for Observers {
     fn changed(&self, key: &TableKey, old: Option<&[u8]>, new: Option<&[u8]>) {
         self.0.changed(key, old, new);
         self.1.changed(key, old, new);
+        self.2.changed(key.hash());
     }
 
     fn dropped(&self, from: &TableKey, to: Option<&TableKey>) {

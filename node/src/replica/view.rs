@@ -153,14 +153,17 @@ impl View {
 
     /// Whether requests are planned alike under both views. Most gossip changes nothing that matters to them.
     pub fn routes_like(&self, other: &Self) -> bool {
+        self.generation == other.generation && self.has_topology_of(other)
+    }
+
+    fn has_topology_of(&self, other: &Self) -> bool {
         fn members(view: &View) -> impl Iterator<Item = impl PartialEq> {
-            view.members
-                .iter()
-                .map(|(node, member)| (node, &member.peer_address, member.status, member.serves))
+            view.members.iter().map(|(node, member)| {
+                (node, &member.peer_address, member.status, member.serves, member.process)
+            })
         }
         self.formed.as_ref().map(Arc::as_ptr) == other.formed.as_ref().map(Arc::as_ptr)
-            && (self.generation, &self.retired, self.left)
-                == (other.generation, &other.retired, other.left)
+            && (&self.retired, self.left) == (&other.retired, other.left)
             && members(self).eq(members(other))
     }
 
@@ -302,6 +305,7 @@ impl From<OtherVersion> for Refusal {
 pub struct Views {
     now: ArcSwap<View>,
     epoch: watch::Sender<u64>,
+    topology: watch::Sender<()>,
     /// Documents before the newest under which somebody may still be inside.
     before: Mutex<Vec<Arc<Formed>>>,
 }
@@ -310,7 +314,12 @@ impl Views {
     /// Starts with a view.
     pub fn new(view: View) -> Self {
         let epoch = watch::Sender::new(view.epoch());
-        Self { now: ArcSwap::from_pointee(view), epoch, before: Mutex::default() }
+        Self {
+            now: ArcSwap::from_pointee(view),
+            epoch,
+            topology: watch::Sender::new(()),
+            before: Mutex::default(),
+        }
     }
 
     /// The newest view; stays valid while it is held.
@@ -327,12 +336,19 @@ impl Views {
     pub fn store(&self, view: View) {
         let epoch = view.epoch();
         let formed = view.formed.clone();
-        let old = self.now.swap(Arc::new(view));
+        let view = Arc::new(view);
+        let old = self.now.swap(view.clone());
         let same = |other: &Arc<Formed>| formed.as_ref().is_some_and(|now| Arc::ptr_eq(now, other));
         if let Some(old) = old.formed.clone().filter(|old| !same(old)) {
             self.before.lock().unwrap_or_else(PoisonError::into_inner).push(old);
         }
         self.epoch.send_if_modified(|known| std::mem::replace(known, epoch) != epoch);
+        self.topology.send_if_modified(|()| !view.has_topology_of(&old));
+    }
+
+    /// Changes with the cluster document, and when a member fails, recovers or restarts.
+    pub fn topology(&self) -> watch::Receiver<()> {
+        self.topology.subscribe()
     }
 
     /// Waits until the document of this epoch or a newer one is in force here. False: it is not yet.

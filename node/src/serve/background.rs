@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::background::{
-    AntiEntropy, Copying, HintedHandoff, Reclaiming, TreeScrub, purge, recount,
+    AntiEntropy, Copying, HintedHandoff, Reclaiming, TreeScrub, notify, purge, recount,
 };
 use crate::coordinator;
 use crate::shared::Shared;
@@ -30,6 +30,12 @@ fn taking_over(shared: &Arc<Shared>, world: &World, coordinator: &coordinator::W
         stored: Cell::new(None),
         felt: Rc::new(move || requests.waited()),
     }
+}
+
+/// Watchers are answered when the node drains, so that they move to another.
+async fn end_watches(shared: Arc<Shared>) {
+    drop(shared.drain.clone().wait_for(|draining| *draining).await);
+    shared.watches.close();
 }
 
 /// They run on the first worker that asks.
@@ -91,6 +97,9 @@ pub(super) fn start(
         planted: coordinator.planted,
     };
     tasks.push(tokio::task::spawn_local(reclaiming.run()));
+    let (watches, views) = (shared.watches.clone(), shared.views.clone());
+    tasks.push(tokio::task::spawn_local(notify::run(watches, views, coordinator.peers.clone())));
+    tasks.push(tokio::task::spawn_local(end_watches(shared.clone())));
     tasks.push(tokio::task::spawn_local(purge::run(shared.replica.clone())));
     tasks
         .push(tokio::task::spawn_local(recount::run(shared.replica.clone(), shared.views.clone())));

@@ -46,8 +46,10 @@ use crate::edge::stats::RequestStats;
 use crate::peer::{Hello, Me, PeerListener, Peers};
 use crate::peer_service::Handler;
 use crate::planted::Bug;
+use crate::pubsub::{Broker, Hub};
 use crate::replica::{
-    Acceptor, Holder, Moving, Observers, Replica, StandIns, Trees, Usage, View, Views, acceptor,
+    Acceptor, Holder, Moving, Observers, Replica, StandIns, Trees, Usage, View, Views, Watches,
+    acceptor,
 };
 use crate::shared::Shared;
 use crate::small_files::SmallFiles;
@@ -147,8 +149,8 @@ pub fn open(
     let secret = identity::cluster_secret(&files)?;
     let (repair, datacenter) = (&config.repair, &config.node.datacenter);
     let trees = Arc::new(Trees::new(repair.enabled, repair.tree_bits, secret, world.planted));
-    let usage = Arc::new(Usage::default());
-    let observers = Arc::new(Observers(trees.clone(), usage.clone()));
+    let (usage, watches) = (Arc::new(Usage::default()), Arc::new(Watches::default()));
+    let observers = Arc::new(Observers(trees.clone(), usage.clone(), watches.clone()));
     let options = config.storage.options(dir.join("store"));
     // The store takes the lock of the directory: from here on this process is alone with it.
     let store = Store::open(options, world.disk.clone(), world.maintenance.clone(), observers)?;
@@ -175,7 +177,10 @@ pub fn open(
     let (copies, hints) =
         (cap(config.handoff.standins_max_bytes), cap(config.handoff.hints_max_bytes));
     let requests = Arc::new(RequestStats::default());
+    let redis_stats = Arc::new(RedisStats::new(requests.clone()));
     let shared = Shared {
+        watches,
+        pubsub: Arc::new(Hub::new(nonce, bounds::pubsub(&config), redis_stats.pubsub.clone())),
         coordination: Arc::default(),
         serial: serial(&config, &replica, &files, nonce)?,
         identity,
@@ -191,8 +196,8 @@ pub fn open(
         replica,
         views: Arc::new(Views::new(View::blank(identity.node, datacenter))),
         control,
-        http_stats: Arc::new(HttpStats::new(requests.clone())),
-        redis_stats: Arc::new(RedisStats::new(requests)),
+        http_stats: Arc::new(HttpStats::new(requests)),
+        redis_stats,
         peer_stats: Arc::default(),
         pressure: Arc::default(),
         drain,
@@ -441,6 +446,7 @@ impl Worker {
             worker: coordinator.clone(),
             control: shared.control.clone(),
             holder: shared.holder.clone(),
+            pubsub: shared.pubsub.clone(),
             moving: shared.moving.clone(),
             http: shared.http_stats.clone(),
             pace: shared.pace.clone(),
@@ -504,7 +510,9 @@ fn redis_port(
     let http = &shared.config.http;
     let (coordinator, buckets, gate, budget) = api.parts();
     let replica = shared.replica.clone();
+    let (views, peers) = (shared.views.clone(), coordinator.peers.clone());
     Port {
+        pubsub: Broker { hub: shared.pubsub.clone(), views, peers },
         gather: Gather::new(coordinator.clone(), gate.clone(), shared.redis_stats.clone()),
         coordinator,
         gate,
@@ -539,6 +547,7 @@ fn new_coordinator(
         batcher: Rc::default(),
         placements: Rc::default(),
         serial: shared.serial.clone(),
+        watches: shared.watches.clone(),
         interpreter,
         fetch: {
             let control = shared.control.clone();

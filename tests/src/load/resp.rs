@@ -69,6 +69,15 @@ impl RedisClient {
             Err(_) => Err(Broken::Sent("not all answers came in time".to_string())),
         }
     }
+
+    /// The next message on a subscribed connection. None, and the connection is closed, if none comes in time.
+    pub async fn next_push(&self, server: &str) -> Option<Reply> {
+        let mut connection = self.kept.borrow_mut().remove(server)?;
+        let push =
+            timeout_at(Instant::now() + self.timeout, reply(&mut connection)).await.ok()?.ok()?;
+        self.kept.borrow_mut().insert(server.to_string(), connection);
+        Some(push)
+    }
 }
 
 async fn exchange(connection: &mut Connection, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>> {

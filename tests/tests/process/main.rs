@@ -23,3 +23,4 @@ mod power_cut;
 mod redis;
 mod scale;
 mod upgrade;
+mod watch;

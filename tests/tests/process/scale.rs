@@ -65,7 +65,7 @@ async fn put_all(cluster: &Cluster, keys: usize, each: usize) {
 }
 
 /// Waits until a node has heard that this one is alive.
-async fn until_heard(cluster: &Cluster, node: usize, id: &str) {
+pub async fn until_heard(cluster: &Cluster, node: usize, id: &str) {
     let until = Instant::now() + PATIENCE;
     loop {
         let (_, status) = cluster.json(node, Method::GET, "/v1/status", None).await;

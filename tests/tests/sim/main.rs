@@ -31,6 +31,7 @@ mod moves;
 mod named;
 mod overload;
 mod planted;
+mod pubsub;
 mod rate_limit;
 mod read_repair;
 mod reads;
@@ -38,12 +39,14 @@ mod rebuild;
 mod reclaim;
 mod redis;
 mod relocate;
+mod rename;
 mod rows;
 mod siblings;
 mod slow_clock;
 mod ttl;
 mod twins;
 mod unfit;
+mod watch;
 
 /// The allocator that nodes run with: with that of the C library a simulation takes a quarter more processor time.
 #[global_allocator]

@@ -8,6 +8,7 @@ mod access;
 mod atomic;
 mod buckets;
 mod clients;
+mod notifications;
 mod operations;
 mod tls;
 
@@ -59,6 +60,7 @@ fn gather(figures: &Metrics) -> Vec<MetricFamily> {
     page.buckets(figures);
     page.coordination(&figures.coordination);
     page.atomic(&figures.coordination);
+    page.notifications(figures);
     page.store(&figures.store);
     page.0
 }

@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body, Incoming};
-use hyper::header::{IF_MATCH, IF_NONE_MATCH};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Request};
 use kvasir_core::access::Rights;
@@ -31,8 +30,9 @@ use super::buckets::{self, Buckets};
 use super::clear;
 use super::content::{Answer, json, json_text};
 use super::cors;
-use super::get::{self, Wishes};
+use super::get;
 use super::headers;
+use super::key_request::{Wanted, key_operation, rights};
 use super::limits::HttpLimits;
 use super::list::{self, Listing, Slots};
 use super::path::{self, Action, Route};
@@ -41,11 +41,12 @@ use super::query::{self, Asked, Query};
 use super::restores;
 use super::server::Handler;
 use super::stats::HttpStats;
+use super::watch::{self, Watchers};
 use super::write;
 use crate::backpressure::Pressure;
 use crate::coordinator::{
-    Caller, Conditions, Coordinator, DeleteRequest, GetOutcome, GetRequest, KeyRequest, PutRequest,
-    RequestError,
+    Caller, Conditions, Coordinator, DeleteRequest, GetOutcome, KeyRequest, PutRequest,
+    RequestError, WatchRequest,
 };
 use crate::edge::access::{Access, Wish, shown};
 use crate::edge::admission::{BATCH, Gate, ONE};
@@ -60,29 +61,9 @@ pub struct Api<C> {
     limits: HttpLimits,
     budget: Budget,
     lists: Slots,
+    watchers: Watchers,
     stats: Arc<HttpStats>,
     gate: Gate,
-}
-
-/// A key request after its head was read.
-struct Wanted {
-    bucket: Bytes,
-    key: Bytes,
-    query: Query,
-    deadline: Instant,
-    /// The restore lock that it holds.
-    restore: Option<u64>,
-}
-
-/// What a request for a key takes: one that tells what is there, or depends on it, reads as well.
-fn rights(action: Action, query: &Query, headers: &HeaderMap) -> Rights {
-    let looks =
-        query.returnbody || headers.contains_key(IF_MATCH) || headers.contains_key(IF_NONE_MATCH);
-    match action {
-        Action::Get => Rights::READ,
-        Action::Put | Action::Delete if looks => Rights::READ | Rights::WRITE,
-        Action::Put | Action::Delete => Rights::WRITE,
-    }
 }
 
 fn name() -> Answer {
@@ -104,8 +85,8 @@ impl<C: Coordinator + 'static> Api<C> {
     ) -> Self {
         let budget = Budget::new(limits.bodies_max_bytes, stats.clone());
         let gate = Gate::new(pressure, limits.answers_max_bytes);
-        let lists = Slots::default();
-        Self { coordinator, buckets, access, limits, budget, lists, stats, gate }
+        let (lists, watchers) = (Slots::default(), Watchers::new(&limits));
+        Self { coordinator, buckets, access, limits, budget, lists, watchers, stats, gate }
     }
 
     /// What another port of the same worker shares with this one.
@@ -150,12 +131,9 @@ impl<C: Coordinator + 'static> Api<C> {
         // What is seldom asked for is boxed: its future would make that of every request as large.
         let (operation, answer) = match route {
             Ok(Route::Key { bucket, key, action }) => {
-                let operation = match action {
-                    Action::Get => Operation::Get,
-                    Action::Put => Operation::Put,
-                    Action::Delete => Operation::Delete,
-                };
-                (operation, self.key((&head, body), (bucket, key), action, remote).await)
+                let query = query::parse(head.uri.query(), action, self.limits.timeout_max);
+                let operation = key_operation(action, query.as_ref().ok());
+                (operation, self.key((&head, body), (bucket, key, query), action, remote).await)
             }
             Ok(Route::Name) => (Operation::Other, Ok(name())),
             Ok(Route::Description) => (Operation::Other, Ok(json_text(DESCRIPTION))),
@@ -301,7 +279,7 @@ impl<C: Coordinator + 'static> Api<C> {
     async fn key<B>(
         &self,
         (head, body): (&Parts, B),
-        (bucket, key): (Bytes, Bytes),
+        (bucket, key, query): (Bytes, Bytes, Result<Query, Problem>),
         action: Action,
         remote: &Remote,
     ) -> Result<Answer, Problem>
@@ -309,20 +287,36 @@ impl<C: Coordinator + 'static> Api<C> {
         B: Body<Data = Bytes>,
         B::Error: std::fmt::Display,
     {
-        let query = query::parse(head.uri.query(), action, self.limits.timeout_max)?;
-        if !self.access.is_open() {
-            let rights = rights(action, &query, &head.headers);
-            let wish = Wish { route: "/v1/kv/{bucket}/{key}", bucket: &bucket, rights };
-            self.access.may(shown(&head.headers), remote, wish)?;
-        }
-        let restore = self.admit(&head.headers, &bucket, remote)?;
+        let query = query?;
+        let restore = self.admit_key((&bucket, action, &query), &head.headers, remote)?;
         let deadline = self.deadline(&query);
         let request = Wanted { bucket, key, query, deadline, restore };
         match action {
+            Action::Get if request.query.wait.is_some() => {
+                Box::pin(self.watch(request, &head.headers, remote)).await
+            }
             Action::Get => self.get(request, &head.headers).await,
             Action::Put => self.put(request, &head.headers, body).await,
             Action::Delete => self.delete(request, &head.headers).await,
         }
+    }
+
+    /// [`Self::admit`], if the client has the rights for this request.
+    fn admit_key(
+        &self,
+        (bucket, action, query): (&[u8], Action, &Query),
+        headers: &HeaderMap,
+        remote: &Remote,
+    ) -> Result<Option<u64>, Problem> {
+        if !self.access.is_open() {
+            let wish = Wish {
+                route: "/v1/kv/{bucket}/{key}",
+                bucket,
+                rights: rights(action, query, headers),
+            };
+            self.access.may(shown(headers), remote, wish)?;
+        }
+        self.admit(headers, bucket, remote)
     }
 
     /// When a request that begins now must be answered.
@@ -407,17 +401,35 @@ impl<C: Coordinator + 'static> Api<C> {
     }
 
     async fn get(&self, request: Wanted, headers: &HeaderMap) -> Result<Answer, Problem> {
-        let wishes = Wishes {
-            vtag: request.query.vtag,
-            conditions: headers::conditions(headers)?,
-            form: headers::sibling_form(headers),
-        };
+        let wishes = request.wishes(headers)?;
         self.gate.may_tell()?;
         let _permit = self.gate.enter(ONE)?;
         let outcome = self.look(&request, false).await?;
-        if outcome.set.siblings().len() > 1 && get::view(&outcome).groups.len() > 1 {
+        if outcome.set.siblings().len() > 1 && outcome.view().groups.len() > 1 {
             self.stats.conflicts_shown.fetch_add(1, Relaxed);
         }
+        Ok(get::answer(&outcome, &wishes))
+    }
+
+    async fn watch(
+        &self,
+        request: Wanted,
+        headers: &HeaderMap,
+        remote: &Remote,
+    ) -> Result<Answer, Problem> {
+        let (mut wishes, token) = (request.wishes(headers)?, headers::token(headers)?);
+        self.watchers.admit(remote)?;
+        let _waiting = Raised::by_one(&self.stats.watchers);
+        let (etags, wait) =
+            (wishes.conditions.if_none_match.take(), request.query.wait.unwrap_or_default());
+        let news =
+            self.coordinator.watch(WatchRequest { get: request.read(), token, etags, wait }).await;
+        // The client may have lost its rights meanwhile.
+        self.admit_key((&request.bucket, Action::Get, &request.query), headers, remote)?;
+        let Some(outcome) = news.map_err(|error| write::problem(&error, false))? else {
+            return Ok(watch::not_modified(headers));
+        };
+        self.gate.may_tell()?;
         Ok(get::answer(&outcome, &wishes))
     }
 
@@ -504,7 +516,7 @@ impl<C: Coordinator + 'static> Api<C> {
             return Ok((token, conditions));
         }
         let outcome = Box::pin(self.look(request, true)).await?;
-        let tag = get::view(&outcome).etag().map(|etag| etag.to_string());
+        let tag = outcome.view().etag().map(|etag| etag.to_string());
         let Some(reason) = conditions.failure(tag.as_deref()) else {
             return Ok((token.or(outcome.token), Conditions::default()));
         };
@@ -515,15 +527,10 @@ impl<C: Coordinator + 'static> Api<C> {
     }
 
     async fn look(&self, request: &Wanted, for_write: bool) -> Result<GetOutcome, Problem> {
-        let get = GetRequest {
-            caller: Caller::Nobody,
-            bucket: request.bucket.clone(),
-            key: request.key.clone(),
-            r: request.query.r,
-            sloppy: request.query.sloppy,
-            deadline: request.deadline,
-        };
-        self.coordinator.get(get).await.map_err(|error| write::problem(&error, for_write))
+        self.coordinator
+            .get(request.read())
+            .await
+            .map_err(|error| write::problem(&error, for_write))
     }
 }
 
@@ -534,5 +541,9 @@ impl<C: Coordinator + 'static> Handler for Api<C> {
 
     fn unread(&self) -> Arc<AtomicU64> {
         self.gate.pressure().answers()
+    }
+
+    fn watchers(&self) -> usize {
+        self.watchers.connections()
     }
 }

@@ -429,7 +429,7 @@ fn stored(context: String, acks: &Acks) -> Told {
 }
 
 fn found(outcome: &GetOutcome) -> Told {
-    let siblings = get::listed(&get::view(outcome).groups);
+    let siblings = get::listed(&outcome.view().groups);
     let context = outcome.token.clone();
     let replicas = format!("{}/{}", outcome.agreed, outcome.replicas);
     match siblings.len() {

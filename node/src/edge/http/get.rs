@@ -18,7 +18,7 @@ use super::content::{Answer, Content};
 use super::headers::{CONTEXT, REPLICAS, SiblingForm, TTL};
 use super::json;
 use super::problem::{Code, Problem};
-use crate::coordinator::{Conditions, GetOutcome, Showing, Verdict};
+use crate::coordinator::{Conditions, GetOutcome, Verdict};
 use kvasir_core::date::{http_date, rfc3339};
 
 /// So many has the answer with one value.
@@ -39,17 +39,9 @@ pub struct Wishes {
     pub form: SiblingForm,
 }
 
-/// What the bucket's mode shows of a set.
-pub fn view(outcome: &GetOutcome) -> View<'_> {
-    match outcome.showing {
-        Showing::Siblings => outcome.set.view(outcome.now_ms),
-        Showing::LastWriteWins => outcome.set.latest_view(outcome.now_ms),
-    }
-}
-
 /// The answer to a read.
 pub fn answer(outcome: &GetOutcome, wishes: &Wishes) -> Answer {
-    let view = view(outcome);
+    let view = outcome.view();
     let mut answer = match chosen(&view, wishes, outcome.now_ms) {
         Ok(answer) => answer,
         Err(problem) => problem.answer(),

@@ -30,6 +30,8 @@ pub struct HttpLimits {
     pub write_timeout: Duration,
     /// Connections of this listener.
     pub connections_max: usize,
+    /// Further ones that watch keys.
+    pub watch_connections: usize,
     /// Bytes of request bodies held at once by this listener; more is refused with 503.
     pub bodies_max_bytes: usize,
     /// Bytes of answers that clients of this listener have not read. Beyond it reads are refused with 503, and each
@@ -62,6 +64,7 @@ impl Default for HttpLimits {
             body_bytes_per_second: 64 * 1024,
             write_timeout: Duration::from_secs(30),
             connections_max: 4_096,
+            watch_connections: 8_192,
             bodies_max_bytes: 256 << 20,
             answers_max_bytes: 256 << 20,
             origins: Vec::new(),

@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::content::{Answer, Content};
-use super::get::{self, put_tag};
+use super::get::put_tag;
 use super::headers::REPLICAS;
 use super::problem::{Code, Problem};
 use super::query::Query;
@@ -308,7 +308,7 @@ fn key<'a>(page: &ListPage, listed: &'a ListedKey) -> Key<'a> {
             replicas: page.replicas,
             now_ms: page.now_ms,
         };
-        get::view(&outcome).groups.iter().map(value).collect()
+        outcome.view().groups.iter().map(value).collect()
     });
     let (bucket, bucket_b64) =
         if page.names_buckets { named(&listed.bucket) } else { (None, None) };

@@ -26,6 +26,7 @@ pub mod framing;
 pub mod get;
 pub mod headers;
 mod json;
+mod key_request;
 pub mod limits;
 pub mod list;
 pub mod open_connections;
@@ -35,6 +36,7 @@ pub mod query;
 mod restores;
 pub mod server;
 pub mod stats;
+mod watch;
 pub mod write;
 
 pub use content::Answer;

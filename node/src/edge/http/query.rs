@@ -43,6 +43,8 @@ pub struct Query {
     pub returnbody: bool,
     /// `vtag`, for reads.
     pub vtag: Option<Vtag>,
+    /// `wait`, for reads: how long to wait for a change.
+    pub wait: Option<Duration>,
     /// `prefix`, for lists; any bytes.
     pub prefix: Bytes,
     /// `cursor`, for lists.
@@ -113,7 +115,7 @@ const NAMES: [(&str, Name, &[Asked]); 15] = [
     ("part", Name::Part, &[LIST]),
 ];
 
-/// Reads the raw query of a request. `timeout_max` bounds `timeout`.
+/// Reads the raw query of a request. `timeout_max` bounds `timeout` and `wait`.
 pub fn parse(
     raw: Option<&str>,
     asked: impl Into<Asked>,
@@ -145,14 +147,9 @@ pub fn parse(
 fn known(name: &str, asked: Asked) -> Result<(&'static str, Name), Problem> {
     let row = NAMES.iter().find(|(known, ..)| *known == name);
     match row {
-        Some((_, Name::Wait, of)) if of.contains(&asked) => {
-            let detail = "waiting for a change (`wait`) is not supported";
-            Err(Problem::new(Code::UnsupportedOperation, detail))
-        }
         Some(&(text, name, of)) if of.contains(&asked) => Ok((text, name)),
         _ => {
-            let fitting =
-                NAMES.iter().filter(|(_, name, of)| of.contains(&asked) && *name != Name::Wait);
+            let fitting = NAMES.iter().filter(|(.., of)| of.contains(&asked));
             let fitting: Vec<&str> = fitting.map(|(text, ..)| *text).collect();
             let shown: String = name.chars().take(64).collect();
             let detail = format!("unknown parameter `{shown}`; allowed: {}", fitting.join(", "));
@@ -200,8 +197,12 @@ fn set(
         }
         Name::Values => query.values = truth(text, value)?,
         Name::Part => query.part = Some(part(text, value)?),
-        // Read before it is taken for text, and refused before it is read.
-        Name::Prefix | Name::Wait => {}
+        Name::Wait => {
+            let max_ms = timeout_max.as_millis() as u64;
+            query.wait = Some(Duration::from_millis(duration(text, value, max_ms)?));
+        }
+        // Read before it is taken for text.
+        Name::Prefix => {}
     }
     Ok(())
 }
@@ -419,7 +420,8 @@ mod tests {
         }
         assert_eq!(get("r=2&r=2"), Err(Code::RepeatedQuery));
         assert_eq!(put("w=2&sloppy=true&w=3"), Err(Code::RepeatedQuery));
-        assert_eq!(get("wait=30s"), Err(Code::UnsupportedOperation));
+        assert_eq!(get("wait=30s").map(|query| query.wait), Ok(Some(Duration::from_secs(30))));
+        assert_eq!(get("wait=1h"), Err(Code::BadQueryValue));
     }
 
     #[test]

@@ -71,6 +71,11 @@ pub trait Handler: 'static {
     fn unread(&self) -> Arc<AtomicU64> {
         Arc::default()
     }
+
+    /// Connections that do not count towards the bound, because they watch keys.
+    fn watchers(&self) -> usize {
+        0
+    }
 }
 
 /// Where connections come from.
@@ -180,7 +185,7 @@ impl<H: Handler> Server<H> {
         S: AsyncRead + AsyncWrite + Unpin + 'static,
     {
         self.stats.accepted.fetch_add(1, Relaxed);
-        if open.has_room(self.limits.connections_max) {
+        if open.has_room(self.limits.connections_max + self.handler.watchers()) {
             let shared = Rc::new(Shared::new(self.unread.clone(), remote));
             let (server, open, drain) = (self.clone(), Counted::new(open, shared), drain.clone());
             let lender = lender.clone();

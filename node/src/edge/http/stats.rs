@@ -33,6 +33,8 @@ pub struct HttpStats {
     pub body_bytes: AtomicU64,
     /// Requests being answered now.
     pub in_flight: AtomicU64,
+    /// Those of them that wait for a change.
+    pub watchers: AtomicU64,
     /// Reads that showed more than one sibling.
     pub conflicts_shown: AtomicU64,
 }
@@ -52,6 +54,7 @@ impl Default for HttpStats {
             guests: AtomicU64::new(0),
             body_bytes: AtomicU64::new(0),
             in_flight: AtomicU64::new(0),
+            watchers: AtomicU64::new(0),
             conflicts_shown: AtomicU64::new(0),
         }
     }

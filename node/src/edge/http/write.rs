@@ -15,7 +15,7 @@ use crate::coordinator::{Acks, Conditions, DeleteOutcome, Durability, PutOutcome
 /// are always shown then, as JSON where the client takes neither form: the write was applied, and
 /// a 409 would say otherwise.
 pub fn put_answer(outcome: &PutOutcome, form: SiblingForm) -> Answer {
-    let shown = outcome.returned.as_ref().filter(|returned| !get::view(returned).groups.is_empty());
+    let shown = outcome.returned.as_ref().filter(|returned| !returned.view().groups.is_empty());
     let mut answer = match shown {
         Some(returned) => {
             let form = if form == SiblingForm::Refuse { SiblingForm::Json } else { form };

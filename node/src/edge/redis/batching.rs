@@ -276,7 +276,7 @@ mod tests {
             words.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         match find(&args[0]).expect("a command").run {
             Run::Keys(plan) => plan(&args, 0).unwrap_or_else(|why| panic!("{words}: {why:?}")),
-            Run::Session | Run::Script => panic!("{words} has no keys"),
+            _ => panic!("{words} has no keys"),
         }
     }
 

@@ -281,6 +281,10 @@ pub enum Answer {
     Map(Vec<(Answer, Answer)>),
     /// The same where a name may come twice: a list of lists in RESP3.
     Pairs(Vec<(Answer, Answer)>),
+    /// What a subscriber is told; a list before RESP3.
+    Push(Vec<Answer>),
+    /// Several answers to one command, one after the other.
+    Several(Vec<Answer>),
 }
 
 impl Answer {
@@ -313,9 +317,14 @@ impl Answer {
             }
             Self::Nothing => out.extend_from_slice(if resp3 { b"_\r\n" } else { b"$-1\r\n" }),
             Self::NoList => out.extend_from_slice(if resp3 { b"_\r\n" } else { b"*-1\r\n" }),
-            Self::List(list) | Self::Set(list) => {
-                let is_set = resp3 && matches!(self, Self::Set(_));
-                mark(if is_set { b'~' } else { b'*' }, list.len());
+            Self::Several(answers) => answers.iter().for_each(|one| one.write(out, resp3)),
+            Self::List(list) | Self::Set(list) | Self::Push(list) => {
+                let kind = match self {
+                    Self::Set(_) if resp3 => b'~',
+                    Self::Push(_) if resp3 => b'>',
+                    _ => b'*',
+                };
+                mark(kind, list.len());
                 list.iter().for_each(|one| one.write(out, resp3));
             }
             Self::Pairs(pairs) => {

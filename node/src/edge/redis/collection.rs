@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::codec::Answer;
 use super::command::{Understood, error, integer, number, one, refused, syntax};
-use super::glob::fits;
+use crate::glob::fits;
 
 /// Most names in an answer in which they may come several times.
 const PICKED_MAX: u64 = 100_000;

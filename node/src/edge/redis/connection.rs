@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::codec::{Answer, Fault, READ_BYTES, Reader};
 use super::reply_buffer::Out;
@@ -28,6 +28,10 @@ use crate::edge::stats::Operation;
 const TOGETHER: usize = 64;
 /// Unsent replies up to which further commands are run.
 const AHEAD_BYTES: usize = 8 << 20;
+/// The same for the messages of a subscriber.
+const PUSH_BYTES: usize = 64 << 10;
+/// How soon a subscriber looks again whether the worker has memory for its messages.
+const MEMORY_PAUSE: Duration = Duration::from_millis(20);
 /// A client whose pipeline is at its bound, and that reads nothing for this long, is taken to be blocked in a write.
 const BLOCKED: Duration = Duration::from_secs(2);
 /// How long input is discarded at the end. Closing with unread input would reset the connection under its last reply.
@@ -103,7 +107,13 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
     }
 
     /// Serves until either side ends the connection, or it is idle while the node drains.
-    pub async fn run(mut self, mut drain: watch::Receiver<bool>) -> Result<(), &'static str> {
+    pub async fn run(mut self, drain: watch::Receiver<bool>) -> Result<(), &'static str> {
+        let ended = self.serve(drain).await;
+        self.session.end_subscriptions(self.port);
+        ended
+    }
+
+    async fn serve(&mut self, mut drain: watch::Receiver<bool>) -> Result<(), &'static str> {
         let mut drained = pin!(async { drop(drain.wait_for(|draining| *draining).await) });
         loop {
             if self.work().await {
@@ -118,6 +128,7 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
             let is_over = !matches!(self.mode, Mode::Serving) && is_idle;
             if is_over || (self.flushed && (self.input_ended || matches!(self.mode, Mode::Closing)))
             {
+                self.session.end_subscriptions(self.port);
                 let _ = timeout(LINGER, self.close()).await;
                 return Ok(());
             }
@@ -135,6 +146,14 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
         unsent == 0 || (unsent < AHEAD_BYTES && self.port.gate.is_half_empty())
     }
 
+    /// Whether a subscriber's messages may be copied from its mailbox, where all subscribers share them.
+    fn may_push(&self) -> bool {
+        matches!(self.mode, Mode::Serving)
+            && self.may_reply()
+            && self.out.bytes().len() < PUSH_BYTES
+            && self.port.gate.has_room_to_tell()
+    }
+
     /// Makes the next replies; false if there are none to make now.
     async fn work(&mut self) -> bool {
         let (before, may_reply) = (self.out.bytes().len(), self.may_reply());
@@ -144,6 +163,9 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
                 if !commands.is_empty() {
                     self.begun = None;
                     self.session.answer(self.port, commands, &mut self.out).await;
+                }
+                if fault.is_none() && !self.session.ends && self.may_push() {
+                    self.session.push_messages(self.port, &mut self.out, PUSH_BYTES);
                 }
                 match fault {
                     _ if self.session.ends => self.mode = Mode::Closing,
@@ -202,7 +224,7 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
         true
     }
 
-    /// Waits until bytes have moved in either direction.
+    /// Waits until bytes have moved in either direction, or a message has come.
     async fn wait(&mut self) -> Result<(), &'static str> {
         let buffers = matches!(self.mode, Mode::Serving) && !self.may_reply();
         let is_full = !self.reserve_input(buffers) && !self.input_ended;
@@ -213,13 +235,26 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
             None => (!self.flushed).then(|| self.write_deadline(is_full)),
         };
         let reads = !is_full && !self.input_ended;
-        let moved = poll_fn(|cx| self.poll_move(cx, reads));
+        let lacks_memory = self.session.subscriber.is_some() && !self.port.gate.has_room_to_tell();
+        let mut pause = lacks_memory.then(|| Box::pin(sleep(MEMORY_PAUSE)));
+        let pushes = self.may_push();
+        let moved =
+            poll_fn(|cx| match self.session.subscriber.as_ref().map(|one| one.poll(cx, pushes)) {
+                Some(Poll::Ready(true)) => Poll::Ready(Ok(())),
+                Some(Poll::Ready(false)) => {
+                    Poll::Ready(Err("the subscriber fell behind (redis.subscriber_max_bytes)"))
+                }
+                _ if pause.as_mut().is_some_and(|pause| pause.as_mut().poll(cx).is_ready()) => {
+                    Poll::Ready(Ok(()))
+                }
+                _ => self.poll_move(cx, reads).map_err(|_| DISCONNECTED),
+            });
         let moved = match deadline {
             Some(deadline) => timeout_at(deadline, moved).await,
             None => Ok(moved.await),
         };
         match moved {
-            Ok(moved) => moved.map_err(|_| DISCONNECTED),
+            Ok(moved) => moved,
             Err(_) if is_amid => Err("timed out reading a command"),
             Err(_) if is_full => {
                 self.mode = Mode::Refusing(self.too_long(), 0);

@@ -8,10 +8,10 @@ use kvasir_core::ring::DATABASES;
 use tokio::time::Instant;
 
 use super::codec::Answer;
-use super::glob::fits;
 use super::stats::RedisStats;
 use super::table::{ALL_COMMANDS, Command, find};
 use crate::edge::stats::{Operation, OperationStats, Protocol};
+use crate::glob::fits;
 
 /// The version of Redis whose answers are given; clients choose by it what they send.
 pub const REDIS_VERSION: &str = "7.2.4";
@@ -124,6 +124,8 @@ fn statistics(stats: &RedisStats) -> String {
         ("evicted_keys", 0),
         ("keyspace_hits", stats.hits.load(Relaxed)),
         ("keyspace_misses", stats.misses.load(Relaxed)),
+        ("pubsub_channels", stats.pubsub.channels.load(Relaxed)),
+        ("pubsub_patterns", stats.pubsub.patterns.load(Relaxed)),
         ("total_error_replies", stats.errors.load(Relaxed)),
     ];
     counts.iter().map(|(name, count)| format!("{name}:{count}\r\n")).collect()

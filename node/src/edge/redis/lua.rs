@@ -148,7 +148,7 @@ impl From<Answer> for Reply {
             Answer::Word(word) => Self::Status(word.to_string()),
             Answer::Status(text) => Self::Status(text),
             Answer::Error(text) => Self::Error(text),
-            Answer::List(all) | Answer::Set(all) => {
+            Answer::List(all) | Answer::Set(all) | Answer::Push(all) | Answer::Several(all) => {
                 Self::Array(all.into_iter().map(Self::from).collect())
             }
             Answer::Map(pairs) | Answer::Pairs(pairs) => Self::Array(

@@ -20,7 +20,6 @@ mod collection;
 pub mod command;
 mod connection;
 pub mod counters;
-pub mod glob;
 pub mod hash;
 pub mod info;
 pub mod introspection;

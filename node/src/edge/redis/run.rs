@@ -23,6 +23,7 @@ use crate::edge::access::Access;
 use crate::edge::admission::{Gate, TurnedAway, several};
 use crate::edge::http::body::Budget;
 use crate::edge::http::buckets::{Buckets, SettingsError};
+use crate::pubsub::Broker;
 
 /// What the port of one worker works with.
 pub struct Port<C> {
@@ -40,6 +41,7 @@ pub struct Port<C> {
     pub known: std::cell::Cell<u16>,
     /// Held by whoever has a database made.
     pub making: Mutex<()>,
+    pub pubsub: Broker,
     pub lua: Rc<Lua>,
     pub scripts: Arc<ScriptCache>,
     /// How long a command may take.

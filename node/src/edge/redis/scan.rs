@@ -11,13 +11,13 @@ use tokio::time::Instant;
 
 use super::codec::Answer;
 use super::command::integer;
-use super::glob::{beginning, fits};
 use super::keys::name;
 use super::run::{Port, name_of};
 use crate::coordinator::{Coordinator, ListPage, ListRequest, ListedKey};
 use crate::edge::admission::{BATCH, ONE};
 use crate::edge::http::buckets::SettingsError;
 use crate::edge::http::clear::{self, ClearError, PAGE_KEYS};
+use crate::glob::{beginning, fits};
 
 /// Most keys that KEYS names, and most bytes of them.
 const NAMED_MAX: usize = 100_000;

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::codec::Answer;
 use super::command::Planned;
 use crate::edge::stats::{Counts, Operation, Protocol, Raised, RequestStats};
+use crate::pubsub::PubSubStats;
 
 /// The first words of error replies, each with the HTTP status of the same failure. A word that is
 /// not listed counts as `err`.
@@ -33,6 +34,7 @@ const ERROR_CODES: [(&str, u16); 11] = [
 pub struct RedisStats {
     /// Shared with the HTTP port.
     pub requests: Arc<RequestStats>,
+    pub pubsub: Arc<PubSubStats>,
     problems: [AtomicU64; ERROR_CODES.len()],
     /// Connections now.
     pub connections: AtomicU64,

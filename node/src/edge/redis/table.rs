@@ -16,6 +16,8 @@ pub enum Run {
     Keys(fn(&[Bytes], u64) -> Result<Planned, Answer>),
     /// It runs a Lua script.
     Script,
+    /// It is `PUBLISH`, of which a pipeline has many in flight.
+    Publish,
     /// It is about the connection, the server or all keys.
     Session,
 }
@@ -26,7 +28,7 @@ pub struct Command {
     pub name: &'static str,
     /// How many words it has, its name included; at least so many where it is below 0.
     pub arity: i64,
-    /// `write` or `readonly`, or neither.
+    /// `write`, `readonly`, `pubsub` or none.
     pub flag: &'static str,
     /// Places of the first key and the last (from the end where it is below 0), and the distance between two.
     pub keys: (i64, i64, i64),
@@ -138,7 +140,11 @@ commands! {
     "pexpiretime" 2 "readonly" ONE Run::Keys(ttl::pexpiretime);
     "ping" -1 "" NONE Run::Session;
     "psetex" 4 "write" ONE Run::Keys(keys::psetex);
+    "psubscribe" -2 "pubsub" NONE Run::Session;
     "pttl" 2 "readonly" ONE Run::Keys(ttl::pttl);
+    "publish" 3 "pubsub" NONE Run::Publish;
+    "pubsub" -2 "pubsub" NONE Run::Session;
+    "punsubscribe" -1 "pubsub" NONE Run::Session;
     "quit" -1 "" NONE Run::Session;
     "readonly" 1 "" NONE Run::Session;
     "readwrite" 1 "" NONE Run::Session;
@@ -166,6 +172,7 @@ commands! {
     "srem" -3 "write" ONE Run::Keys(set::srem);
     "sscan" -3 "readonly" ONE Run::Keys(set::sscan);
     "strlen" 2 "readonly" ONE Run::Keys(keys::strlen);
+    "subscribe" -2 "pubsub" NONE Run::Session;
     "substr" 4 "readonly" ONE Run::Keys(keys::getrange);
     "sunion" -2 "readonly" ALL Run::Keys(set::sunion);
     "time" 1 "" NONE Run::Session;
@@ -173,6 +180,7 @@ commands! {
     "ttl" 2 "readonly" ONE Run::Keys(ttl::ttl);
     "type" 2 "readonly" ONE Run::Keys(keys::kind);
     "unlink" -2 "write" ALL Run::Keys(keys::del);
+    "unsubscribe" -1 "pubsub" NONE Run::Session;
     "unwatch" 1 "" NONE Run::Session;
     "watch" -2 "" ALL Run::Session;
 }

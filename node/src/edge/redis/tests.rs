@@ -1,6 +1,7 @@
 //! Who may send which command, and how answers leave, on connections of a port that stores nothing.
 
 mod connection;
+mod pubsub;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -146,6 +147,7 @@ fn port(rules: Option<Rules>) -> Port<Empty> {
     let (coordinator, gate) = (Rc::new(Empty), Gate::new(pressure, u64::MAX));
     let stats = Arc::new(RedisStats::default());
     Port {
+        pubsub: pubsub::broker(&stats),
         gather: Gather::new(coordinator.clone(), gate.clone(), stats.clone()),
         coordinator,
         gate,

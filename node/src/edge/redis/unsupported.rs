@@ -22,8 +22,8 @@ const GROUPS: &[(&str, &str)] = &[
         "Kvasir has no function libraries. try: EVAL with a script on one key",
     ),
     (
-        "subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe publish spublish pubsub monitor",
-        "Kvasir has no Pub/Sub or change notifications. try: poll the key",
+        "ssubscribe sunsubscribe spublish",
+        "sharded Pub/Sub belongs to Redis Cluster. try: SUBSCRIBE and PUBLISH, which reach only nodes with subscribers",
     ),
     (
         "move swapdb msetnx lcs sort sort_ro smove sinterstore sunionstore sdiffstore",
@@ -40,7 +40,7 @@ const GROUPS: &[(&str, &str)] = &[
          try: `kvasir import redis://HOST/DB` to copy from a running Redis, or `kvasir backup`",
     ),
     (
-        "acl debug lolwut randomkey shutdown",
+        "acl debug lolwut monitor randomkey shutdown",
         "it depends on Redis server internals. try: the node's metrics and admin API",
     ),
 ];

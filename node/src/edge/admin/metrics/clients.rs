@@ -21,7 +21,9 @@ impl Page {
         let of_redis = Operation::ALL.map(|op| {
             ([("api", "redis"), ("op", op.name())], redis.requests.of(Protocol::Redis, op))
         });
-        self.requests(&[of_http, of_redis].concat());
+        let of_redis =
+            of_redis.into_iter().filter(|([_, (_, op)], _)| *op != Operation::Watch.name());
+        self.requests(&Vec::from_iter(of_http.into_iter().chain(of_redis)));
         let labels: Vec<_> = Code::ALL
             .iter()
             .map(|code| ([("api", "http"), ("code", code.name())], stats.problems(*code)))

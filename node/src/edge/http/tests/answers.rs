@@ -424,7 +424,7 @@ fn requests_that_are_refused_before_the_coordinator() {
             ("DELETE", "/v1/kv", "", 405, "method_not_allowed"),
             ("POST", "/v1/batch", "", 400, "bad_batch"),
             ("PUT", "/v1/batch", "", 405, "method_not_allowed"),
-            ("GET", "/v1/kv/b/k?wait=30s", "", 501, "unsupported_operation"),
+            ("GET", "/v1/kv/b/k?wait=1h", "", 400, "bad_query_value"),
         ] {
             let reply = bench.ask(method, target, headers, b"").await;
             assert_eq!((reply.status, reply.code().as_str()), (status, code), "{method} {target}");

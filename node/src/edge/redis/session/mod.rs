@@ -1,5 +1,7 @@
 //! One client: which database and version of the protocol it chose, its open transaction and the key that it watches.
 
+mod pubsub;
+mod setup;
 mod transaction;
 
 use std::rc::Rc;
@@ -11,7 +13,7 @@ use smallvec::SmallVec;
 
 use super::auth::{Caller, rights};
 use super::codec::Answer;
-use super::command::{Planned, database, integer, value_too_long};
+use super::command::{Planned, database, value_too_long};
 use super::rename::Transfer;
 use super::reply_buffer::Out;
 use super::run::{Port, Sent};
@@ -20,15 +22,10 @@ use super::table::{Command, Run, find};
 use super::watch::Watch;
 use super::{info, unsupported};
 use crate::coordinator::Coordinator;
-use crate::edge::access::Access;
 use crate::edge::http::body::Taken;
 use crate::edge::stats::Operation;
+use crate::pubsub::{Receipt, Subscriber};
 use crate::remote::Remote;
-
-/// What Redis says here, by which clients find the way.
-const HELLO_FIRST: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO \
-     <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at \
-     the same time";
 
 /// A command that waits for EXEC.
 enum Queued {
@@ -42,6 +39,8 @@ enum Queued {
 enum Understood {
     Ready(Queued),
     Script(&'static str),
+    /// A `PUBLISH` outside a transaction.
+    Publish,
 }
 
 impl Queued {
@@ -67,7 +66,9 @@ pub struct Session {
     /// A command of the transaction was refused.
     void: bool,
     watch: Option<Watch>,
-    /// The client said that it goes.
+    /// While it has subscriptions.
+    pub subscriber: Option<Subscriber>,
+    /// The connection is to be closed.
     pub ends: bool,
 }
 
@@ -93,6 +94,7 @@ impl Session {
             queued_bytes: 0,
             void: false,
             watch: None,
+            subscriber: None,
             ends: false,
         }
     }
@@ -105,13 +107,20 @@ impl Session {
         out: &mut Out,
     ) {
         let stats = &mut PipelineStats::start(&port.stats, commands.len());
-        let mut together = Vec::with_capacity(commands.len());
+        let (mut together, mut published) = (Vec::with_capacity(commands.len()), Vec::new());
         for args in commands {
             let understood = match self.understand(port, &args) {
+                Ok(Understood::Publish) => {
+                    stats.received(Operation::Other, &args);
+                    self.run(port, &mut together, out, stats).await;
+                    published.push(self.publish(port, &args));
+                    continue;
+                }
                 Ok(Understood::Script(command)) => Box::pin(self.eval(port, command, &args)).await,
                 Ok(Understood::Ready(queued)) => Ok(queued),
                 Err(answer) => Err(answer),
             };
+            self.confirm(&mut published, out, stats).await;
             let operation = understood.as_ref().map_or(Operation::Other, Queued::operation);
             stats.received(operation, &args);
             match understood {
@@ -149,7 +158,22 @@ impl Session {
                 return;
             }
         }
+        self.confirm(&mut published, out, stats).await;
         self.run(port, &mut together, out, stats).await;
+    }
+
+    /// Answers a run of `PUBLISH` commands.
+    async fn confirm(
+        &self,
+        published: &mut Vec<Result<Receipt, Answer>>,
+        out: &mut Out,
+        stats: &mut PipelineStats<'_>,
+    ) {
+        for published in published.drain(..) {
+            let answer = Box::pin(pubsub::receivers(published)).await;
+            stats.completed(Operation::Other, &answer);
+            self.say(Operation::Other, &answer, out, stats);
+        }
     }
 
     fn say(
@@ -196,6 +220,7 @@ impl Session {
             let name = command.name;
             return Err(error(format!("ERR wrong number of arguments for '{name}' command")));
         }
+        self.check_context(command.name)?;
         Ok(Understood::Ready(match command.run {
             Run::Keys(plan) => match plan(args, (port.wall_ms)()) {
                 Ok(planned) => {
@@ -205,7 +230,8 @@ impl Session {
                 Err(answer) => Queued::Wrong(answer),
             },
             Run::Script => return Ok(Understood::Script(command.name)),
-            Run::Session => Queued::Session(args.to_vec()),
+            Run::Publish if self.queue.is_none() => return Ok(Understood::Publish),
+            Run::Session | Run::Publish => Queued::Session(args.to_vec()),
         }))
     }
 
@@ -284,6 +310,10 @@ impl Session {
             b"COPY" | b"RENAME" | b"RENAMENX" => {
                 return Box::pin(self.transfer(port, args)).await.unwrap_or_else(|error| error);
             }
+            b"PUBLISH" => Box::pin(pubsub::receivers(self.publish(port, args))).await,
+            b"SUBSCRIBE" | b"PSUBSCRIBE" | b"UNSUBSCRIBE" | b"PUNSUBSCRIBE" | b"PUBSUB" => {
+                Box::pin(self.pubsub(port, &name, args)).await.unwrap_or_else(|error| error)
+            }
             b"SCAN" => return port.scan(self.database, args).await.unwrap_or_else(|error| error),
             b"KEYS" => {
                 return port.keys(self.database, &args[1]).await.unwrap_or_else(|error| error);
@@ -340,6 +370,10 @@ impl Session {
     /// One that needs nobody else.
     fn simple<C: Coordinator + 'static>(&mut self, port: &Port<C>, args: &[Bytes]) -> Answer {
         match (&args[0].to_ascii_uppercase()[..], args.len()) {
+            (b"PING", 1 | 2) if self.is_only_subscriber() => {
+                let text = args.get(1).cloned().unwrap_or_default();
+                Answer::List(vec![Answer::text("pong"), Answer::Bytes(text)])
+            }
             (b"PING", 1) => Answer::Word("PONG"),
             (b"PING", 2) | (b"ECHO", _) => Answer::Bytes(args[1].clone()),
             (b"PING", _) => error("ERR wrong number of arguments for 'ping' command"),
@@ -348,6 +382,7 @@ impl Session {
                 Answer::OK
             }
             (b"RESET", _) => {
+                self.end_subscriptions(port);
                 *self = Self::of(self.id, self.caller.anew());
                 Answer::Word("RESET")
             }
@@ -382,90 +417,6 @@ impl Session {
             },
             // Every node takes reads and writes.
             _ => Answer::OK,
-        }
-    }
-
-    fn auth(&mut self, access: &Access, words: &[Bytes]) -> Answer {
-        let (user, token) = match words {
-            _ if access.is_open() => {
-                return error(
-                    "ERR no password is configured for this port. try: connect without one",
-                );
-            }
-            [token] => (None, token),
-            [user, token] => (Some(user), token),
-            _ => return error("ERR syntax error"),
-        };
-        self.caller.log_in(access, user, token).map_or_else(|refused| refused, |()| Answer::OK)
-    }
-
-    fn hello(&mut self, access: &Access, args: &[Bytes]) -> Answer {
-        let version = match args.get(1).map(|text| integer(text)) {
-            None => {
-                if self.resp3 {
-                    3
-                } else {
-                    2
-                }
-            }
-            Some(Ok(version @ (2 | 3))) => version,
-            Some(_) => return error("NOPROTO unsupported protocol version"),
-        };
-        let (mut rest, mut name, mut login) = (args.get(2..).unwrap_or_default(), None, None);
-        while let Some((word, after)) = rest.split_first() {
-            match (&word.to_ascii_uppercase()[..], after) {
-                (b"AUTH", [user, token, after @ ..]) => {
-                    (login, rest) = (Some((user, token)), after)
-                }
-                (b"SETNAME", [given, after @ ..]) => (name, rest) = (Some(given.clone()), after),
-                _ => return error("ERR Syntax error in HELLO option"),
-            }
-        }
-        // Where nobody is asked for a password, every one is as good.
-        if let Some((user, token)) = login.filter(|_| !access.is_open())
-            && let Err(refused) = self.caller.log_in(access, Some(user), token)
-        {
-            return refused;
-        }
-        if self.caller.is_known(access).is_err() {
-            return error(HELLO_FIRST);
-        }
-        self.resp3 = version == 3;
-        self.name = name.unwrap_or_else(|| self.name.clone());
-        info::hello(self.id, self.resp3)
-    }
-
-    fn client(&mut self, args: &[Bytes]) -> Answer {
-        let line = || {
-            let name = String::from_utf8_lossy(&self.name).into_owned();
-            format!(
-                "id={} name={name} db={} resp={}",
-                self.id,
-                self.database,
-                if self.resp3 { 3 } else { 2 }
-            )
-        };
-        match (&args[1].to_ascii_uppercase()[..], args.len()) {
-            (b"ID", 2) => Answer::Number(self.id as i64),
-            (b"GETNAME", 2) => {
-                Answer::maybe(Some(self.name.clone()).filter(|name| !name.is_empty()))
-            }
-            (b"SETNAME", 3) => {
-                if args[2].iter().any(|byte| !byte.is_ascii_graphic()) {
-                    return error(
-                        "ERR Client names cannot contain spaces, newlines or special characters.",
-                    );
-                }
-                self.name = args[2].clone();
-                Answer::OK
-            }
-            (b"SETINFO", 4) | (b"NO-EVICT" | b"NO-TOUCH", 3) => Answer::OK,
-            (b"INFO", 2) => Answer::text(line()),
-            (b"LIST", _) => Answer::text(line() + "\n"),
-            _ => {
-                let word = String::from_utf8_lossy(&args[1]);
-                error(format!("ERR unknown subcommand '{word}'. Try CLIENT INFO"))
-            }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Glob matching for `SCAN`, `KEYS` and `CONFIG GET`.
+//! Glob matching for `SCAN`, `KEYS`, `PSUBSCRIBE` and `CONFIG GET`.
 
 use bytes::Bytes;
 

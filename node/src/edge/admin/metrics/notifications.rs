@@ -1,0 +1,48 @@
+//! The metrics of watches and Pub/Sub.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use super::super::backend::Metrics;
+use super::Page;
+
+impl Page {
+    pub(super) fn notifications(&mut self, metrics: &Metrics) {
+        let (pubsub, read) = (&metrics.redis.pubsub, |count: &AtomicU64| count.load(Relaxed));
+        for (name, help, value) in [
+            ("watchers", "HTTP requests that wait for a change.", &metrics.http.watchers),
+            ("pubsub_subscribers", "Redis connections with subscriptions.", &pubsub.subscribers),
+            (
+                "pubsub_waiting_bytes",
+                "Bytes of messages that wait for subscribers.",
+                &pubsub.waiting_bytes,
+            ),
+        ] {
+            self.gauge(name, help, read(value) as f64);
+        }
+        for (name, help, count) in [
+            ("watch_reads_total", "Reads of watched keys.", &metrics.coordination.watch_reads),
+            (
+                "pubsub_published_total",
+                "Messages that this node's clients published.",
+                &pubsub.published,
+            ),
+            (
+                "pubsub_forwarded_total",
+                "Copies of them that other nodes confirmed.",
+                &pubsub.forwarded,
+            ),
+            (
+                "pubsub_lost_total",
+                "Copies that may not have reached a node with subscribers.",
+                &pubsub.lost,
+            ),
+            (
+                "pubsub_disconnected_total",
+                "Subscribers disconnected for falling behind.",
+                &pubsub.disconnected,
+            ),
+        ] {
+            self.counter(name, help, read(count));
+        }
+    }
+}

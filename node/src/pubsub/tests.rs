@@ -1,0 +1,128 @@
+//! The parts of Pub/Sub that need no network. `cargo test --test sim pubsub::` has the rest.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+use kvasir_core::id::NodeId;
+use proptest::prelude::*;
+use tokio::time::Instant;
+
+use super::mirror::{LIFETIME, Mirror};
+use super::*;
+use crate::peer::pubsub::{PubSubReply, PubSubRequest, Version};
+
+fn hub(start: u64) -> Arc<Hub> {
+    Arc::new(Hub::new(start, Limits { subscriber: 10_000, node: 15_000 }, Arc::default()))
+}
+
+fn channel(name: impl ToString) -> Topic {
+    Topic { is_pattern: false, name: name.to_string().into() }
+}
+
+fn subscriber(hub: &Arc<Hub>, name: &str) -> Subscriber {
+    let mut subscriber = Subscriber::new(hub);
+    subscriber.set_readable(1);
+    subscriber.subscribe(&[channel(name)], 0).unwrap();
+    subscriber
+}
+
+fn message(channel: &'static str, bytes: usize) -> Message {
+    Message { database: 0, channel: channel.into(), payload: vec![0; bytes].into() }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(16))]
+
+    /// Each round toggles up to twice as many subscriptions as the changes go back, and may restart the node.
+    #[test]
+    fn a_mirror_follows_any_changes(rounds in prop::collection::vec((0..2_000_usize, 0..4_u8), 1..6)) {
+        let (mut mirror, mut node) = (Mirror::default(), hub(1));
+        let mut client = Subscriber::new(&node);
+        for (round, (toggles, restart)) in (2..).zip(rounds) {
+            if restart == 0 {
+                node = hub(round);
+                client = Subscriber::new(&node);
+            }
+            for topic in (0..toggles).map(|number| channel(number * number % 37)) {
+                match client.topics().contains(&topic) {
+                    true => client.unsubscribe(&topic),
+                    false => drop(client.subscribe(&[topic], 0)),
+                }
+            }
+            let fetch = mirror.fetch(Instant::now());
+            mirror.apply(&fetch, node.registry().changes_since(fetch.known));
+            for topic in (0..37).map(channel) {
+                prop_assert_eq!(mirror.matches(&topic.name), client.topics().contains(&topic));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_mirror_is_current_until_it_expires_or_is_invalidated_even_during_its_fetch() {
+    let (mut mirror, now) = (Mirror::default(), Instant::now());
+    let changes = || hub(1).registry().changes_since(None);
+    let fetch = mirror.fetch(now);
+    mirror.invalidate();
+    mirror.apply(&fetch, changes());
+    assert!(!mirror.is_current(now));
+    mirror.apply(&mirror.fetch(now), changes());
+    assert!(mirror.is_current(now) && !mirror.is_current(now + LIFETIME));
+}
+
+#[test]
+fn a_batch_that_was_overtaken_or_repeated_is_dropped() {
+    let hub = hub(1);
+    let _subscriber = subscriber(&hub, "a");
+    let deliver = |(start, number)| {
+        let (sequence, messages) = (Version { start, number }, vec![message("a", 1)]);
+        hub.serve(NodeId::from_bytes([2; 16]), PubSubRequest::Deliver { sequence, messages })
+            == PubSubReply::Delivered(vec![1])
+    };
+    assert_eq!(
+        [(7, 5), (7, 5), (7, 4), (7, 6), (8, 1)].map(deliver),
+        [true, false, false, true, true]
+    );
+}
+
+#[test]
+fn a_subscriber_that_falls_behind_gets_nothing_more_and_frees_its_memory() {
+    let hub = hub(1);
+    let (slow, quick) = (subscriber(&hub, "a"), subscriber(&hub, "a"));
+    let counts = [(); 5].map(|()| {
+        let count = hub.deliver(&message("a", 3_000));
+        assert!(quick.next_message().is_some());
+        count
+    });
+    assert_eq!(counts, [2, 2, 2, 1, 1]);
+    assert!(slow.next_message().is_none());
+    assert_eq!(
+        [&hub.stats.disconnected, &hub.stats.waiting_bytes].map(|n| n.load(Relaxed)),
+        [1, 0]
+    );
+}
+
+#[test]
+fn slow_subscribers_together_stay_within_the_limit_of_the_node() {
+    let hub = hub(1);
+    let names = ["a", "b", "c", "d"];
+    let _slow = names.map(|name| subscriber(&hub, name));
+    for name in names.iter().cycle().take(32) {
+        hub.deliver(&message(name, 1_000));
+        assert!(hub.stats.waiting_bytes.load(Relaxed) <= 17_000);
+    }
+    assert!(hub.stats.disconnected.load(Relaxed) > 0);
+}
+
+#[test]
+fn subscriptions_beyond_the_limits_are_refused_as_a_whole() {
+    let hub = hub(1);
+    let mut subscriber = Subscriber::new(&hub);
+    let patterns = Vec::from_iter((0..10_001).map(|n| Topic { is_pattern: true, ..channel(n) }));
+    let long = Vec::from_iter((0..9_000).map(|n| channel(format!("{n:4000}"))));
+    assert_eq!([&patterns, &long].map(|topics| subscriber.subscribe(topics, 0)), [None, None]);
+    assert!(subscriber.topics().is_empty() && subscriber.subscribe(&patterns[1..], 0).is_some());
+    drop(subscriber);
+    assert_eq!(hub.registry().count(&Census::Patterns, 1), Vec::<(Bytes, u64)>::new());
+}

@@ -1,0 +1,177 @@
+//! Pub/Sub between nodes: who gets a message, in which order, and what failures cost.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvasir_storage::disk::memory::Crash;
+use kvasir_tests::load::RedisClient;
+use kvasir_tests::load::resp::Reply;
+use kvasir_tests::sim::{Conditions, Sim, run};
+use tokio::time::{Instant, sleep};
+
+use crate::redis::said;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+async fn cluster(seed: u64, hosts: usize) -> Sim {
+    let mut sim = Sim::new(seed, hosts, &[]);
+    sim.redis = true;
+    sim.form(3).await;
+    sleep(5 * SECOND).await;
+    sim
+}
+
+struct Subscriber(RedisClient, usize);
+
+impl Subscriber {
+    async fn new(sim: &Sim, host: usize, command: &str) -> Self {
+        let client = sim.redis_client(10 * SECOND);
+        assert!(matches!(said(&client, host, command).await, Reply::List(_)));
+        Self(client, host)
+    }
+
+    /// The payloads that arrive until none has for ten seconds.
+    async fn payloads(&self) -> Vec<String> {
+        let mut payloads = Vec::new();
+        while let Some(Reply::List(words)) = self.0.next_push(&format!("n{}:6379", self.1)).await {
+            let Some(Reply::Bytes(payload)) = words.last() else { panic!("{words:?}") };
+            payloads.push(String::from_utf8_lossy(payload).into_owned());
+        }
+        payloads
+    }
+}
+
+#[test]
+fn a_message_goes_only_to_nodes_with_subscribers_and_counts_are_those_of_the_cluster() {
+    run(async {
+        let mut sim = cluster(1, 6).await;
+        sim.crash(5, Crash::KeepAll).await;
+        let client = sim.redis_client(10 * SECOND);
+        let forwarded = async || sim.metric(0, "kvasir_pubsub_forwarded_total").await;
+        assert_eq!(said(&client, 0, "PUBLISH news.a 0").await, Reply::Number(0));
+        let channel = Subscriber::new(&sim, 1, "SUBSCRIBE news.a").await;
+        let pattern = Subscriber::new(&sim, 2, "PSUBSCRIBE news.*").await;
+        let local = Subscriber::new(&sim, 0, "SUBSCRIBE news.a").await;
+        let _other = Subscriber::new(&sim, 3, "SUBSCRIBE weather").await;
+        assert_eq!(said(&client, 0, "PUBLISH news.a 1").await, Reply::Number(3));
+        assert_eq!(said(&client, 0, "PUBLISH news.b 2").await, Reply::Number(1));
+        assert_eq!(forwarded().await, 3.0);
+        let name = |name: &'static str| Reply::Bytes(name.into());
+        for (command, expected) in [
+            ("PUBSUB CHANNELS", Reply::List(vec![name("news.a"), name("weather")])),
+            ("PUBSUB NUMSUB news.a", Reply::List(vec![name("news.a"), Reply::Number(2)])),
+            ("PUBSUB NUMPAT", Reply::Number(1)),
+        ] {
+            assert_eq!(said(&client, 4, command).await, expected);
+        }
+        let gone = Subscriber::new(&sim, 4, "SUBSCRIBE x").await;
+        assert_eq!(said(&client, 0, "PUBLISH x 3").await, Reply::Number(1));
+        drop(gone);
+        sleep(SECOND / 10).await;
+        assert_eq!(said(&client, 0, "PUBLISH x 4").await, Reply::Number(0));
+        assert_eq!(forwarded().await, 4.0);
+        assert_eq!([channel.payloads().await, local.payloads().await], [["1"], ["1"]]);
+        assert_eq!(pattern.payloads().await, ["1", "2"]);
+    });
+}
+
+#[test]
+fn what_is_published_after_a_subscription_is_confirmed_arrives() {
+    run(async {
+        let mut sim = cluster(2, 3).await;
+        sim.weather.set(Conditions { delay_ms: 20, twice_permille: 100, ..Conditions::default() });
+        let round = async |sim: &Sim, number: usize| {
+            let _subscriber = Subscriber::new(sim, 1, &format!("SUBSCRIBE task{number}")).await;
+            let (client, host) = (sim.redis_client(10 * SECOND), 2 * (number % 2));
+            assert_eq!(
+                said(&client, host, &format!("PUBLISH task{number} done")).await,
+                Reply::Number(1),
+                "{number}"
+            );
+        };
+        for first in (0..200).step_by(10) {
+            futures_util::future::join_all((first..first + 10).map(|number| round(&sim, number)))
+                .await;
+        }
+        for host in [0, 1] {
+            sim.crash(host, Crash::KeepAll).await;
+            sim.start(host);
+            sim.until_ready(host).await;
+            round(&sim, 1_000 + 2 * host).await;
+        }
+    });
+}
+
+#[test]
+fn lost_late_and_repeated_frames_cause_neither_duplicates_nor_disorder() {
+    for seed in 0..4 {
+        run(async {
+            let sim = cluster(seed, 3).await;
+            let subscriber = Subscriber::new(&sim, 2, "SUBSCRIBE a").await;
+            let (loss_permille, twice_permille, late_permille) = (10, 200, 20);
+            sim.weather.set(Conditions {
+                loss_permille,
+                twice_permille,
+                delay_ms: 20,
+                late_permille,
+                late_ms: 9_000,
+            });
+            let publish = async |publisher: usize| {
+                let client = sim.redis_client(30 * SECOND);
+                for first in (0..1_000).step_by(5) {
+                    let command = |number| {
+                        ["PUBLISH".into(), "a".into(), Bytes::from(format!("{publisher} {number}"))]
+                    };
+                    let pipeline =
+                        Vec::from_iter((first..first + 5).map(|number| command(number).to_vec()));
+                    client
+                        .ask(&format!("n{}:6379", publisher % 2), &pipeline)
+                        .await
+                        .expect("replies");
+                    sleep(SECOND / 4).await;
+                }
+            };
+            tokio::join!(publish(0), publish(1), publish(2));
+            let (payloads, mut last) = (subscriber.payloads().await, BTreeMap::new());
+            for (publisher, number) in payloads.iter().filter_map(|payload| payload.split_once(' '))
+            {
+                let number: Option<u32> = number.parse().ok();
+                assert!(
+                    last.insert(publisher, number).flatten() < number,
+                    "seed {seed}: {publisher} {number:?}"
+                );
+            }
+            assert!((1_500..=3_000).contains(&payloads.len()), "seed {seed}: {}", payloads.len());
+        });
+    }
+}
+
+#[test]
+fn a_silent_node_delays_publishers_once_and_its_loss_is_counted() {
+    run(async {
+        let sim = cluster(3, 3).await;
+        let near = Subscriber::new(&sim, 1, "SUBSCRIBE a").await;
+        let _far = Subscriber::new(&sim, 2, "SUBSCRIBE a").await;
+        let client = sim.redis_client(10 * SECOND);
+        assert_eq!(said(&client, 0, "PUBLISH a first").await, Reply::Number(2));
+        sim.isolate(2);
+        let began = Instant::now();
+        for _ in 0..100 {
+            assert_eq!(said(&client, 0, "PUBLISH a next").await, Reply::Number(1));
+        }
+        assert!(began.elapsed() < 2 * SECOND, "{:?}", began.elapsed());
+        assert_eq!(near.payloads().await.len(), 101);
+        sleep(10 * SECOND).await;
+        assert_eq!(sim.metric(0, "kvasir_pubsub_lost_total").await, 100.0);
+        sim.heal();
+        sleep(30 * SECOND).await;
+        said(&client, 0, "PUBLISH a healed").await;
+        sleep(SECOND).await;
+        assert_eq!(
+            said(&client, 0, "PUBLISH a last").await,
+            Reply::Number(1),
+            "only `far` is left"
+        );
+    });
+}
