@@ -116,6 +116,8 @@ def command(dice):
             [b"EXISTS", key, other, key],
             [b"DEL", key, other],
             [b"UNLINK", key],
+            [dice.choice([b"RENAME", b"RENAMENX"]), key, other],
+            [b"COPY", key, other, *dice.choice([[], [b"REPLACE"], [b"DB", b"0"], [b"DB", b"16"], [b"DB"]])],
             [b"TYPE", key],
             [unit[0], key, life, *when],
             [b"PERSIST", key],

@@ -16,12 +16,14 @@ LEFT_OUT = {
         acl_.* auth client_kill_filter_by_user config_.* exec_error_in_pipeline_redacts_.* slowlog_.*""",
     "clients cannot inspect or control other connections": """
         client_getredir client_info client_kill.* client_list(_client_id|_iter)? client_pause.* client_reply client_setinfo.*
-        client_tracking.* client_unblock client_unpause""",
+        client_tracking.* client_unblock client_unpause connection_error_raised_when_connection_dies""",
     "depends on Redis replication, persistence, memory internals or modules": """
         bgsave dump_.* info_with_non_utf8_errorstat lastsave latency_(history|latest|reset) lolwut memory_malloc_stats
         memory_stats.* module module_load.* object psync replicaof restore.* role sync""",
     "expects the full Redis command set": "command command_count command_getkeys.* command_list",
     "RANDOMKEY is not supported": "randomkey",
+    "sharded Pub/Sub belongs to Redis Cluster": """
+        .*shard.* .*ssubscribe.* .*sunsubscribe generator_handles_concurrent_mapping_changes ignore_.*_subscribe_messages""",
     "expects Redis Cluster errors": "mset_on_cluster_multiple_slots readonly_invalid_cluster_state",
 }
 

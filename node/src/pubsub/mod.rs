@@ -3,9 +3,9 @@
 //! A node knows its own subscribers (`registry`), each with a bounded `mailbox`. A node that publishes keeps a copy of each
 //! peer's topics (`mirror`), and sends it the matching messages in order, one batch at a time (`broker`).
 //!
-//! A copy is fetched when a message needs it, and is good for a second. A node whose topics change invalidates all copies
-//! before it confirms a subscription, or waits until they have expired. So a message that is published after that confirmation
-//! is sent to it, and a cluster without Pub/Sub has no traffic for it.
+//! A copy is fetched when a message needs it, and is good for a second. A node whose topics change invalidates the copies
+//! of all peers that it can reach before it confirms a subscription. So a message that is published after that confirmation is
+//! sent to it, and a cluster without Pub/Sub has no traffic for it.
 
 mod broker;
 mod hub;
