@@ -38,14 +38,7 @@ impl Config {
         if self.node.datacenter.is_empty() {
             return wrong("node.datacenter", "must not be empty".to_string());
         }
-        for (name, size) in [
-            ("http.value_max_bytes", self.http.value_max_bytes),
-            ("redis.value_max_bytes", self.redis_value_max_bytes()),
-        ] {
-            if !(1..=VALUE_HARD_MAX_BYTES as u64).contains(&size.0) {
-                return wrong(name, "must be between 1B and 16MiB".to_string());
-            }
-        }
+        self.validate_value_sizes()?;
         if self.http.timeout.0.is_zero() || self.http.timeout > self.http.timeout_max {
             return wrong(
                 "http.timeout",
@@ -132,6 +125,19 @@ impl Config {
                 field: "workers.count".to_string(),
                 why: "must be at most 1024".to_string(),
             });
+        }
+        Ok(())
+    }
+
+    fn validate_value_sizes(&self) -> Result<(), ConfigError> {
+        for (name, size) in [
+            ("http.value_max_bytes", self.http.value_max_bytes),
+            ("redis.value_max_bytes", self.redis_value_max_bytes()),
+        ] {
+            if !(1..=VALUE_HARD_MAX_BYTES as u64).contains(&size.0) {
+                let why = "must be between 1B and 16MiB".to_string();
+                return Err(ConfigError::Invalid { field: name.to_string(), why });
+            }
         }
         Ok(())
     }

@@ -283,4 +283,4 @@ fn set_of(bytes: &Bytes) -> Result<SiblingSet, Refusal> {
 #[cfg(test)]
 mod digests_tests;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

@@ -41,7 +41,7 @@ pub(super) fn id(number: u8) -> NodeId {
 }
 
 /// Nodes 1 and 2 hold the copies of `here`, node 3 that of `there`.
-pub(crate) fn document() -> Document {
+fn document() -> Document {
     document_of(&[("here", 2), ("there", 1)])
 }
 

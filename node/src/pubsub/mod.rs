@@ -24,4 +24,4 @@ pub use subscriber::Subscriber;
 pub use crate::peer::pubsub::{Census, Message, Topic};
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

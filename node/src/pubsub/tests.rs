@@ -1,16 +1,47 @@
 //! The parts of Pub/Sub that need no network. `cargo test --test sim pubsub::` has the rest.
 
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use kvasir_core::id::NodeId;
+use kvasir_core::id::{ClusterId, NodeId};
+use kvasir_core::ring::{
+    BucketSettings, Document, Member, MemberState, NewCluster, Sealed, TokenSecret,
+};
 use proptest::prelude::*;
 use tokio::time::Instant;
 
 use super::mirror::{LIFETIME, Mirror};
 use super::*;
+use crate::peer::memory_net::MemoryNet;
 use crate::peer::pubsub::{PubSubReply, PubSubRequest, Version};
+use crate::peer::{Hello, Me, Peers, PoolLimits};
+use crate::replica::{Formed, View, Views};
+
+/// The broker of a cluster's only node.
+pub(crate) fn lone_broker(stats: Arc<PubSubStats>) -> Broker {
+    let (id, here) = (NodeId::from_bytes([1; 16]), || "here".to_string());
+    let (machine, rack, zone, datacenter) = (here(), here(), here(), here());
+    let member = Member { machine, rack, zone, datacenter, weight: 1, state: MemberState::Active };
+    let first = Document::first(NewCluster {
+        cluster_id: ClusterId::from_bytes([1; 16]),
+        cluster_name: here(),
+        seed: 1,
+        token_secret: TokenSecret([1; 32]),
+        partition_bits: 0,
+        members: [(id, member)].into(),
+        replication: [(here(), 1)].into(),
+        defaults: BucketSettings::default(),
+    });
+    let formed = Some(Arc::new(Formed::new(Sealed::new(first.expect("one is enough").0))));
+    let (net, me) = (MemoryNet::new().host("n1"), Me::new(Hello::blank(id, 1, 1)));
+    Broker {
+        hub: Arc::new(Hub::new(1, Limits { subscriber: 1 << 20, node: 1 << 30 }, stats)),
+        views: Arc::new(Views::new(View { formed, ..View::blank(id, "here") })),
+        peers: Rc::new(Peers::new(net, me, PoolLimits::default(), Arc::default(), 1)),
+    }
+}
 
 fn hub(start: u64) -> Arc<Hub> {
     Arc::new(Hub::new(start, Limits { subscriber: 10_000, node: 15_000 }, Arc::default()))

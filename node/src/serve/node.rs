@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use kvasir_core::gossip::{Addresses, Gossip, GossipConfig, Labels, Me as GossipMe};
 use kvasir_core::hinted_handoff::{Cap, Pace};
+use kvasir_core::id::NodeId;
 use kvasir_core::merkle::Schedule;
 use kvasir_core::ring::Handovers;
 use kvasir_core::version::Minter;
@@ -161,10 +162,7 @@ pub fn open(
     let (identity, acceptor) = identity::establish(&files, &mut rng)?;
     let (finding, generation) = (identity::found(&files)?, generations::load(&files)?);
     let (tenures, handovers) = (identity::tenures(&files)?, identity::handovers(&files)?);
-    let (tag, nonce) = (rng.next_u64(), rng.next_u64());
-    let same = || identity.node.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes);
-    let tag = if world.planted.is(Bug::SameTag) { same() } else { tag };
-    let minter = Arc::new(Minter::new(tag));
+    let (minter, nonce) = (minter(rng.next_u64(), identity.node, world), rng.next_u64());
     let (control, inbox) = ControlHandle::new();
     let schedule =
         Schedule::new(repair.interval.as_millis(), config.handoff.hints_max_age.as_millis());
@@ -210,6 +208,11 @@ pub fn open(
     tracing::info!(node = %identity.node, boot = identity.boot, "the volume is open");
     let parts = ControlParts { acceptor, files, inbox, nonce, finding, tenures, handovers };
     Ok((Arc::new(shared), parts))
+}
+
+fn minter(tag: u64, node: NodeId, world: &World) -> Arc<Minter> {
+    let same = || node.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes);
+    Arc::new(Minter::new(if world.planted.is(Bug::SameTag) { same() } else { tag }))
 }
 
 fn serial(

@@ -38,6 +38,7 @@ mod reads;
 mod rebuild;
 mod reclaim;
 mod redis;
+mod redis_limits;
 mod relocate;
 mod rename;
 mod rows;

@@ -45,7 +45,7 @@ async fn told<T>(
     assert!(!watching.is_finished(), "nothing has changed: {:?}", watching.await);
     change.await;
     let changed = Instant::now();
-    let (answer, at) = watching.await.unwrap();
+    let (answer, at) = watching.await.expect("an answer");
     assert!(at < changed + SECOND / 10, "told after {:?}: {answer:?}", at - changed);
     answer
 }
@@ -140,7 +140,7 @@ async fn all_are_told(sim: &mut Sim, meanwhile: impl AsyncFnOnce(&mut Sim)) {
         assert!(!watching.is_finished(), "{path}: {:?}", watching.await);
         ask(sim, 0, (Method::DELETE, &path), "").await;
         let changed = Instant::now();
-        let (answer, at) = watching.await.unwrap();
+        let (answer, at) = watching.await.expect("an answer");
         assert!(
             answer.status == 404 && at < changed + SECOND / 10,
             "{path}: {answer:?} after {:?}",

@@ -207,7 +207,7 @@ const NODE: &[Row] = &[
     ),
     (
         "peer_service",
-        &["planted", "peer", "pubsub", "replica", "cluster", "coordinator", "edge/http"],
+        &["batcher", "planted", "peer", "pubsub", "replica", "cluster", "coordinator", "edge/http"],
     ),
     (
         "serve",
@@ -269,6 +269,7 @@ const SCRIPT: &[Row] = &[
 const CONFIG: &[Row] = &[
     ("security", &[]),
     ("units", &[]),
+    ("redis", &[]),
     ("check", &[]),
     ("fault_injection", &[]),
     ("load", &[]),
@@ -301,6 +302,7 @@ const CLI: &[Row] = &[
         &["failure", "output", "cert", "credentials", "servers", "client", "siblings", "cluster"],
     ),
     ("import", &["failure", "output", "client", "progress", "state_file", "values"]),
+    ("watch", &["failure", "sanitize", "output", "client", "siblings", "values"]),
     ("pages", &["failure", "client", "values"]),
     ("repair", &["failure", "output", "client", "cluster"]),
     ("export", &["failure", "output", "client", "pages", "progress", "state_file"]),

@@ -147,7 +147,7 @@ fn port(rules: Option<Rules>) -> Port<Empty> {
     let (coordinator, gate) = (Rc::new(Empty), Gate::new(pressure, u64::MAX));
     let stats = Arc::new(RedisStats::default());
     Port {
-        pubsub: pubsub::broker(&stats),
+        pubsub: crate::pubsub::tests::lone_broker(stats.pubsub.clone()),
         gather: Gather::new(coordinator.clone(), gate.clone(), stats.clone()),
         coordinator,
         gate,

@@ -5,36 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use kvasir_core::access::User;
-use kvasir_core::id::NodeId;
-use kvasir_core::ring::Sealed;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::super::reply_buffer::Out;
 use super::super::session::Session;
-use super::super::stats::RedisStats;
 use super::connection::connect;
 use super::{Talk, port, rules, run};
-use crate::peer::memory_net::MemoryNet;
-use crate::peer::{Hello, Me, Peers, PoolLimits};
-use crate::pubsub::{Broker, Hub, Limits, Message};
+use crate::pubsub::{Census, Message};
 use crate::remote::Remote;
-use crate::replica::{Formed, View, Views};
-
-/// That of a node without peers.
-pub(super) fn broker(stats: &RedisStats) -> Broker {
-    let id = NodeId::from_bytes([1; 16]);
-    let formed = Some(Arc::new(Formed::new(Sealed::new(crate::peer_service::tests::document()))));
-    let (net, me) = (MemoryNet::new().host("n1"), Me::new(Hello::blank(id, 1, 1)));
-    Broker {
-        hub: Arc::new(Hub::new(
-            1,
-            Limits { subscriber: 1 << 20, node: 1 << 30 },
-            stats.pubsub.clone(),
-        )),
-        views: Arc::new(Views::new(View { formed, ..View::blank(id, "here") })),
-        peers: Rc::new(Peers::new(net, me, PoolLimits::default(), Arc::default(), 1)),
-    }
-}
 
 impl Talk {
     /// Goes on as another client, and returns the present one.
@@ -86,9 +64,7 @@ fn messages_and_channels_stay_within_the_databases_that_a_user_may_read() {
         assert_eq!(talk.messages_of(&mut shop), "*3 $7 message $1 a $1 1 ");
         let secret = Message { database: 2, channel: "a".into(), payload: "secret".into() };
         assert_eq!(talk.port.pubsub.publish(&secret).unwrap().count().await, 0);
-        let census = |databases| {
-            talk.port.pubsub.count(crate::pubsub::Census::Matching("*".into()), databases)
-        };
+        let census = |databases| talk.port.pubsub.count(Census::Matching("*".into()), databases);
         assert_eq!((census(0b01).await.len(), census(0b10).await.len()), (0, 1));
         talk.says(&[("PUBLISH a 2", ":1")]).await;
         talk.port.access.proofs().replace_rules(rules("new", User::default()));
