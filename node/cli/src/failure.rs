@@ -32,6 +32,8 @@ pub enum Exit {
     Siblings,
     /// The condition of a write does not hold.
     ConditionFailed,
+    /// An import is complete except for keys that cannot be carried over.
+    Skipped,
 }
 
 impl Exit {
@@ -45,6 +47,7 @@ impl Exit {
             Self::Unavailable => 4,
             Self::Siblings => 5,
             Self::ConditionFailed => 6,
+            Self::Skipped => 7,
         }
     }
 }

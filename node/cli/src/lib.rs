@@ -63,7 +63,7 @@ pub enum Word {
     Watch(watch::Watch),
     /// List the keys of a bucket
     Ls(ls::Ls),
-    /// Import keys from a CSV, TSV or JSON file
+    /// Import keys from a CSV, TSV or JSON file, or from a running Redis
     Import(import::Import),
     /// Export a bucket as NDJSON
     Export(export::Export),

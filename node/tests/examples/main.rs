@@ -21,7 +21,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 const KVASIR: &str = env!("CARGO_BIN_EXE_kvasir");
 /// Programs that examples may use and that a machine may lack.
-const OPTIONAL: [&str; 3] = ["curl", "redis-cli", "openssl"];
+const OPTIONAL: [&str; 4] = ["curl", "redis-cli", "redis-server", "openssl"];
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// `kvasir` is installed already, and redis-cli prints as on a terminal.
 const PRELUDE: &str = r#"

@@ -13,6 +13,7 @@ mod export;
 mod faults;
 mod full_disks;
 mod import;
+mod import_redis;
 mod kill_all;
 mod kill_one;
 mod lifecycle;

@@ -14,7 +14,7 @@ use super::lines::Reader;
 use crate::client::{Ask, Client, Repeat};
 use crate::failure::{Exit, Failure};
 use crate::import::line::{One, Pair};
-use crate::import::run::put;
+use crate::import::send::put;
 use crate::now_ms;
 use crate::values::path;
 

@@ -81,7 +81,7 @@ impl AcksFile {
 }
 
 /// A name as text, or in base64 where it is none.
-fn named(name: &Bytes) -> (Option<&str>, Option<String>) {
+pub fn named(name: &[u8]) -> (Option<&str>, Option<String>) {
     let text = std::str::from_utf8(name).ok();
     (text, text.is_none().then(|| STANDARD.encode(name)))
 }

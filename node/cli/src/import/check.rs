@@ -74,7 +74,7 @@ pub fn check(arguments: &Import) -> Result<Checked, Failure> {
                         "store all of them with --siblings keep, or edit the line to keep one",
                     ));
                 }
-                search.note(pair, &arguments.bucket);
+                search.note(pair, arguments.bucket());
             }
             if line.number % 1_024 == 0 && begun.elapsed() >= told + EVERY {
                 told = begun.elapsed();

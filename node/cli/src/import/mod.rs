@@ -5,6 +5,8 @@
 //! time is over. The state file beside the input holds the acknowledged prefix, so that an import
 //! that was killed goes on there. Memory is bounded by the window of lines that may be sent ahead
 //! of the first one that is not acknowledged, and by their bytes.
+//!
+//! A running Redis is the other kind of source: see `redis/`.
 
 mod acks;
 mod check;
@@ -15,8 +17,10 @@ mod input;
 mod layout;
 pub(crate) mod line;
 mod prefix;
+mod redis;
 mod report;
-pub(crate) mod run;
+mod run;
+pub(crate) mod send;
 mod source;
 mod state;
 mod table;
@@ -33,6 +37,7 @@ use super::{Target, duration};
 use input::Letters;
 use layout::Form;
 use prefix::Place;
+pub use redis::RedisOptions;
 use state::State;
 
 /// Arguments of `kvasir import`.
@@ -42,6 +47,8 @@ use state::State;
   kvasir import orders.ndjson --bucket orders -w all --concurrency 64
   gunzip -c orders.gz | kvasir import - --bucket orders
   awk '{print $0 \"\\t\" NR}' /usr/share/dict/words > words.tsv && kvasir import words.tsv
+  kvasir import redis://cache.internal:6379/0 --dry-run
+  KVASIR_SOURCE_PASSWORD=... kvasir import rediss://reader@cache.internal/0 --source-ca ca.crt
 
 The format is detected and reported on standard error:
   - key<TAB>value lines;
@@ -69,14 +76,19 @@ first and replaces its values.
 {\"line\":1,\"bucket\":\"b\",\"key\":\"k\",\"acks\":\"owners=...\"} (\"key_b64\" for binary keys).
 
 Exit code 0 means that every line was acknowledged. Otherwise the error names the first
-unacknowledged line.")]
+unacknowledged line.
+
+A URL, redis[s]://[USER[:PASSWORD]@]HOST[:PORT][/DB], names a running Redis or Valkey. Its strings,
+hashes and sets are copied with their TTLs, and nothing is written to it. The bucket must be empty
+unless --overwrite is given. Progress is saved in redis-HOST-PORT-DB.kvasir-import. Keys that
+Kvasir cannot hold are skipped and listed, and the exit code is then 7.")]
 pub struct Import {
-    /// The file to read; - is standard input
-    #[arg(value_parser = PathBufValueParser::new().map(file))]
+    /// The file to read, - for standard input, or a redis:// or rediss:// URL
+    #[arg(value_name = "FILE|URL", value_parser = PathBufValueParser::new().map(file))]
     pub file: PathBuf,
-    /// Bucket for records that do not specify one
-    #[arg(long, default_value = "default")]
-    pub bucket: String,
+    /// Bucket for records that do not specify one [default: default; for a URL, redis-DB]
+    #[arg(long)]
+    pub bucket: Option<String>,
     /// Input format [default: detected]
     #[arg(long, value_enum)]
     pub format: Option<Form>,
@@ -117,12 +129,22 @@ pub struct Import {
     /// Start over instead of resuming an interrupted import
     #[arg(long)]
     pub restart: bool,
-    /// How long to retry each record
+    /// How long to retry each record, and to wait for a Redis source
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
     pub timeout: Duration,
     /// Connection and output options
     #[command(flatten)]
     pub target: Target,
+    /// Options for a Redis source
+    #[command(flatten)]
+    pub redis: RedisOptions,
+}
+
+impl Import {
+    /// The bucket for a file's records.
+    fn bucket(&self) -> &str {
+        self.bucket.as_deref().unwrap_or("default")
+    }
 }
 
 /// Where standard input is a file.
@@ -168,8 +190,12 @@ pub enum Siblings {
     Keep,
 }
 
-/// Imports a file.
+/// Imports a file, or a database of a running Redis.
 pub async fn import(arguments: &Import) -> Result<Exit, Failure> {
+    if redis::is_url(&arguments.file) {
+        return redis::import(arguments).await;
+    }
+    arguments.redis.refuse_for_file()?;
     let state_path =
         arguments.state.clone().unwrap_or_else(|| state::default_path(&arguments.file));
     let metadata =
@@ -189,7 +215,7 @@ pub async fn import(arguments: &Import) -> Result<Exit, Failure> {
         _ => None,
     };
     if let (Some(state), Some(path)) = (&earlier, &state_path) {
-        state.check(path, &arguments.file, &arguments.bucket)?;
+        state.check(path, &arguments.file, arguments.bucket())?;
     }
     let place = earlier.as_ref().map_or(Place::default(), |state| state.place);
     if place.lines > 0 {
@@ -203,7 +229,7 @@ pub async fn import(arguments: &Import) -> Result<Exit, Failure> {
     let run = run::Run::new(arguments, checked, state_path, place)?;
     let (report, failure) = run.finish().await;
     match arguments.target.output {
-        Format::Table => output::say(&report.sentence())?,
+        Format::Table => output::say(&report.sentence("pairs"))?,
         Format::Json => output::say_json(&report)?,
     }
     failure.map_or(Ok(Exit::Ok), Err)

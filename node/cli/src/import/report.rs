@@ -39,8 +39,8 @@ impl Report {
         Self { seconds, per_second, ..self.clone() }
     }
 
-    /// The report in one line.
-    pub fn sentence(&self) -> String {
+    /// The report in one line; `noun` is what was counted.
+    pub fn sentence(&self, noun: &str) -> String {
         let resumed = match self.resumed {
             0 => String::new(),
             count => format!(" after {} in earlier runs", output::grouped(count)),
@@ -56,7 +56,7 @@ impl Report {
             }
         };
         format!(
-            "imported {} pairs{resumed} in {:.1} s ({}/s), {} of values, {} retries, {} failed{expired}{repeated}",
+            "imported {} {noun}{resumed} in {:.1} s ({}/s), {} of values, {} retries, {} failed{expired}{repeated}",
             output::grouped(self.stored),
             self.seconds,
             output::grouped(self.per_second as u64),
@@ -67,10 +67,14 @@ impl Report {
     }
 
     /// What is shown beside a bar.
-    pub fn so_far(&self) -> String {
+    pub fn so_far(&self, noun: &str) -> String {
         let (pairs, speed) = (self.stored + self.resumed, self.per_second as u64);
         let retries = output::grouped(self.retries);
-        format!("{} pairs, {}/s, {retries} retries", output::grouped(pairs), output::grouped(speed))
+        format!(
+            "{} {noun}, {}/s, {retries} retries",
+            output::grouped(pairs),
+            output::grouped(speed)
+        )
     }
 }
 
@@ -82,12 +86,14 @@ mod tests {
     fn a_report_in_one_line() {
         let report = Report { stored: 12_345, retries: 3, value_bytes: 2048, ..Report::default() };
         assert_eq!(
-            report.at(Duration::from_secs(10)).sentence(),
+            report.at(Duration::from_secs(10)).sentence("pairs"),
             "imported 12,345 pairs in 10.0 s (1,234/s), 2.0 KiB of values, 3 retries, 0 failed"
         );
         let resumed = Report { resumed: 1_000, ..report };
         assert!(
-            resumed.sentence().starts_with("imported 12,345 pairs after 1,000 in earlier runs")
+            resumed
+                .sentence("pairs")
+                .starts_with("imported 12,345 pairs after 1,000 in earlier runs")
         );
     }
 }

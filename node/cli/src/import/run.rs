@@ -9,37 +9,26 @@ use std::future::Future;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use hyper::Method;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::Import;
-use super::acks::{Acknowledged, AcksFile};
+use super::acks::AcksFile;
 use super::check::Checked;
 use super::duplicates::Repeats;
 use super::layout::Form;
-use super::line::{One, Pair};
+use super::line::Pair;
 use super::prefix::{Place, Prefix};
 use super::report::Report;
+use super::send::{SAVE_EVERY, Sender, Stored, TICK, WINDOW_BYTES};
 use super::source::{Source, SourceError, weight};
 use super::state::State;
-use crate::client::{Ask, Client, Repeat};
 use crate::failure::{Exit, Failure};
-use crate::now_ms;
 use crate::progress::Progress;
-use crate::values::{Query, path};
 
 /// Lines that may be read ahead of the first one that is not acknowledged.
 const WINDOW_LINES: usize = 8 * 1024;
-/// Bytes of keys and values under way at once.
-const WINDOW_BYTES: usize = 64 * 1024 * 1024;
-/// How often the place is saved and the progress shown.
-const TICK: Duration = Duration::from_millis(250);
-/// The place is saved at every so many ticks.
-const SAVE_EVERY: u32 = 4;
 
 /// A line that is done with, one way or the other.
 struct Done {
@@ -51,24 +40,7 @@ struct Done {
     outcome: Result<Stored, Failure>,
 }
 
-/// A pair that was acknowledged.
-struct Stored {
-    retries: u32,
-    /// Values that were left out because their life is over.
-    expired: u64,
-    said: Acknowledged,
-}
-
 type Sending = Pin<Box<dyn Future<Output = Done>>>;
-
-/// How lines become requests.
-struct Sender {
-    client: Client,
-    bucket: Bytes,
-    put: String,
-    get: String,
-    overwrite: bool,
-}
 
 /// An import under way.
 pub struct Run<'a> {
@@ -100,23 +72,8 @@ impl<'a> Run<'a> {
         state_path: Option<PathBuf>,
         place: Place,
     ) -> Result<Self, Failure> {
-        let client = arguments.target.client(arguments.timeout, true)?;
+        let sender = Sender::new(arguments, arguments.bucket())?;
         let acks = arguments.acks.as_deref().map(AcksFile::open).transpose()?;
-        let timeout = format!("{}ms", client.attempt().as_millis());
-        let mut put = Query::default();
-        put.add("timeout", Some(timeout.clone()));
-        put.add("w", arguments.w.clone());
-        put.add("sloppy", arguments.sloppy.map(|sloppy| sloppy.to_string()));
-        put.add("durability", arguments.durability.clone());
-        let mut get = Query::default();
-        get.add("timeout", Some(timeout));
-        let sender = Sender {
-            client,
-            bucket: arguments.bucket.clone().into(),
-            put: put.text().to_owned(),
-            get: get.text().to_owned(),
-            overwrite: arguments.overwrite,
-        };
         Ok(Self {
             arguments,
             source,
@@ -185,7 +142,7 @@ impl<'a> Run<'a> {
     fn show(&mut self) {
         let (elapsed, report) = (self.started.elapsed(), &self.report);
         let share = self.prefix.place().bytes as f64 / self.bytes.max(1) as f64;
-        self.progress.show(share, elapsed, || report.at(elapsed).so_far());
+        self.progress.show(share, elapsed, || report.at(elapsed).so_far("pairs"));
     }
 
     /// Reads and sends records while there is room.
@@ -196,7 +153,7 @@ impl<'a> Run<'a> {
                 Ok(Some(line)) => line,
                 Err(error) => return self.stop_reading(&error),
             };
-            let bucket = &self.arguments.bucket;
+            let bucket = self.arguments.bucket();
             let again =
                 line.pair.as_ref().is_some_and(|pair| self.repeats.comes_again(pair, bucket));
             if line.number < self.prefix.place().lines {
@@ -209,7 +166,7 @@ impl<'a> Run<'a> {
             };
             self.bytes_under_way += weight(&pair);
             let place = (line.number, line.line, line.end);
-            self.under_way.push(Box::pin(self.sender.clone().send(place, pair)));
+            self.under_way.push(Box::pin(send(self.sender.clone(), place, pair)));
         }
     }
 
@@ -273,7 +230,7 @@ impl<'a> Run<'a> {
         if place == self.saved {
             return;
         }
-        let Import { file, bucket, .. } = self.arguments;
+        let (file, bucket) = (&self.arguments.file, self.arguments.bucket());
         let saved = State::of(file, bucket, Some(self.form.name()), place)
             .map_err(|error| {
                 Failure::error(
@@ -289,61 +246,8 @@ impl<'a> Run<'a> {
     }
 }
 
-impl Sender {
-    async fn send(self: Rc<Self>, (number, line, end): (u64, u64, u64), pair: Pair) -> Done {
-        let (weight, value_bytes) = (weight(&pair), pair.value_bytes());
-        let outcome = self.store(number, pair).await;
-        Done { number, line, end, weight, value_bytes, outcome }
-    }
-
-    /// Stores one pair; says how often it was tried again.
-    async fn store(&self, number: u64, pair: Pair) -> Result<Stored, Failure> {
-        let bucket = pair.bucket.clone().unwrap_or_else(|| self.bucket.clone());
-        let path = path(&bucket, &pair.key);
-        // Lines are spread over the servers, so that each coordinates its share.
-        let first = number as usize % self.client.len().max(1);
-        let mut headers = Vec::new();
-        let mut retries = 0;
-        if self.overwrite {
-            let reply =
-                self.client.ask_from(first, &Ask::get(format!("{path}{}", self.get))).await?;
-            if !matches!(reply.status, 200 | 300 | 404) {
-                return Err(reply.failure());
-            }
-            retries += reply.retries;
-            let token = reply.header("x-kvasir-context").map(str::to_owned);
-            headers.extend(token.map(|token| ("x-kvasir-context", token)));
-        }
-        // Each follows what was read, and none the one before it: so they stand beside each other.
-        let (mut expired, mut by) = (0, String::new());
-        for value in pair.values {
-            let Some(ask) = put(&format!("{path}{}", self.put), &headers, value) else {
-                expired += 1;
-                continue;
-            };
-            let reply = self.client.ask_from(first, &ask).await?;
-            if !matches!(reply.status, 200 | 204) {
-                return Err(reply.failure());
-            }
-            retries += reply.retries;
-            by = reply.header("x-kvasir-acks").unwrap_or_default().to_owned();
-        }
-        let said = Acknowledged { bucket, key: pair.key.clone(), by };
-        Ok(Stored { retries, expired, said })
-    }
-}
-
-/// The request that stores a value; none if its life is over. There is a query in `target`.
-pub fn put(target: &str, headers: &[(&'static str, String)], value: One) -> Option<Ask> {
-    let mut target = target.to_owned();
-    if let Some(expires_ms) = value.expires_ms {
-        if expires_ms <= now_ms() {
-            return None;
-        }
-        target += &format!("&expires_ms={expires_ms}");
-    }
-    let mut headers = headers.to_vec();
-    headers.extend(value.content_type.map(|kind| ("content-type", kind)));
-    let (method, repeat) = (Method::PUT, Repeat::Always);
-    Some(Ask { method, target, headers, body: value.bytes, repeat })
+async fn send(sender: Rc<Sender>, (number, line, end): (u64, u64, u64), pair: Pair) -> Done {
+    let (weight, value_bytes) = (weight(&pair), pair.value_bytes());
+    let outcome = sender.store(number, pair).await;
+    Done { number, line, end, weight, value_bytes, outcome }
 }

@@ -72,26 +72,37 @@ impl Text {
     }
 }
 
+/// A hash in this encoding.
+pub fn hash(fields: &[(Bytes, Bytes)]) -> Bytes {
+    let named = fields.iter().map(|(name, value)| {
+        Some((std::str::from_utf8(name).ok()?.to_owned(), Text::from(&value[..])))
+    });
+    let pair = |(name, value): &(Bytes, Bytes)| (Text::from(&name[..]), Text::from(&value[..]));
+    let fields = match named.collect() {
+        Some(named) => Fields::Named(named),
+        None => Fields::Pairs(fields.iter().map(pair).collect()),
+    };
+    serde_json::to_vec(&Whole::Hash(fields)).unwrap_or_default().into()
+}
+
+/// A set in this encoding.
+pub fn set<'a>(members: impl Iterator<Item = &'a Bytes>) -> Bytes {
+    let whole = Whole::Set(members.map(|name| Text::from(&name[..])).collect());
+    serde_json::to_vec(&whole).unwrap_or_default().into()
+}
+
 /// A key that is there, as one value with its media type.
 fn value(key: &Key) -> Payload {
-    let whole = match key.kind() {
-        Some(Kind::Hash) if key.parts().all(|(name, _)| std::str::from_utf8(name).is_ok()) => {
-            let name = |name: &Bytes| String::from_utf8_lossy(name).into_owned();
-            let fields = key.parts().map(|(field, value)| (name(field), Text::from(&value[..])));
-            Whole::Hash(Fields::Named(fields.collect()))
-        }
+    let bytes = match key.kind() {
         Some(Kind::Hash) => {
-            let pair =
-                |(name, value): (&Bytes, Bytes)| (Text::from(&name[..]), Text::from(&value[..]));
-            Whole::Hash(Fields::Pairs(key.parts().map(pair).collect()))
+            hash(&key.parts().map(|(name, value)| (name.clone(), value)).collect::<Vec<_>>())
         }
-        Some(Kind::Set) => Whole::Set(key.parts().map(|(name, _)| Text::from(&name[..])).collect()),
+        Some(Kind::Set) => set(key.parts().map(|(name, _)| name)),
         Some(Kind::Text) | None => {
             let bytes = key.value().unwrap_or_default();
             return Payload::Value { bytes, content_type: None };
         }
     };
-    let bytes = serde_json::to_vec(&whole).unwrap_or_default().into();
     Payload::Value { bytes, content_type: Some(MEDIA_TYPE.to_owned()) }
 }
 

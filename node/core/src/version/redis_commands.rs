@@ -37,7 +37,7 @@ use crate::limits::{PARTS_MAX_BYTES, VALUE_HARD_MAX_BYTES};
 pub use change::{Change, Leaf};
 
 /// What a part of a hash or a set takes beside its name and value, about.
-pub(super) const PART_BYTES: usize = 16;
+pub const PART_BYTES: usize = 16;
 
 /// A text with the increments beside it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
