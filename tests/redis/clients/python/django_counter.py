@@ -21,8 +21,8 @@ def main(ports):
     with ThreadPoolExecutor(4 * len(ports)) as threads:
         numbers = set(threads.map(lambda turn: caches[ports[turn % len(ports)]].incr(key), range(INCREMENTS)))
     totals = {caches[port].get(key) for port in ports}
-    if numbers != set(range(1, INCREMENTS + 1)) or totals != {INCREMENTS}:
-        sys.exit(f"django-redis: {INCREMENTS} increments returned {len(numbers)} different numbers and left {totals}")
+    exact = numbers == set(range(1, INCREMENTS + 1)) and totals == {INCREMENTS}
+    assert exact, f"django-redis: {INCREMENTS} increments returned {len(numbers)} different numbers and left {totals}"
     print(f"django-redis counted {INCREMENTS} concurrent increments")
 
 

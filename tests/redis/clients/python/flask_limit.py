@@ -26,8 +26,7 @@ def main(ports):
     apps = [application(port, user) for port in ports]
     with ThreadPoolExecutor(30) as threads:
         statuses = Counter(threads.map(lambda turn: apps[turn % len(apps)].test_client().get("/").status_code, range(REQUESTS)))
-    if statuses != {200: LIMIT, 429: REQUESTS - LIMIT}:
-        sys.exit(f"Flask-Limiter with a limit of {LIMIT} answered {dict(statuses)}")
+    assert statuses == {200: LIMIT, 429: REQUESTS - LIMIT}, f"Flask-Limiter with a limit of {LIMIT} answered {dict(statuses)}"
     print(f"Flask-Limiter admitted {LIMIT} of {REQUESTS} concurrent requests")
 
 
