@@ -1,0 +1,10 @@
+// A job of BullMQ that is added through one node runs on another. Arguments: the ports.
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { Queue, Worker } from "bullmq";
+
+const [first, second] = process.argv.slice(2).map((port) => ({ connection: { host: "127.0.0.1", port: Number(port) } }));
+await new Queue("jobs", first).add("double", 21);
+const [, result] = await once(new Worker("jobs", async (job) => job.data * 2, second), "completed");
+assert.equal(result, 42);
+process.exit(0);
