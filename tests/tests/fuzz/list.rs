@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kvasir::coordinator::KeyRequest;
 use kvasir::edge::http::batch::{Terms, items};
+use kvasir::edge::http::limits::HttpLimits;
 use kvasir::edge::http::query::Query;
 use kvasir_core::id::ClusterId;
 use kvasir_core::limits::{BUCKET_MAX_BYTES, KEY_MAX_BYTES};
@@ -61,7 +62,8 @@ fn batch(input: &[u8]) -> String {
         Err(problem) => return problem.code().name().to_string(),
     };
     let deadline = Instant::now() + Duration::from_secs(5);
-    let terms = Terms { query: Query::default(), value_max_bytes: 64, deadline, repeats: false };
+    let limits = HttpLimits { value_max_bytes: 64, ..HttpLimits::default() };
+    let terms = Terms { query: Query::default(), limits, deadline, repeats: false };
     let mut outcome = format!("{form:?}");
     for item in items.into_iter().take(2) {
         outcome += match item.read(&terms) {

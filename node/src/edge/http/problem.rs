@@ -109,7 +109,7 @@ codes! {
     PreconditionFailed "precondition_failed" 412 "The If-Match or If-None-Match condition failed."
         "Read the key again, and retry if the request still applies."
     ValueTooLarge "value_too_large" 413 "The value is too large."
-        "Send a smaller value, or raise http.value_max_bytes on every node."
+        "Send a smaller value, or raise http.value_max_bytes (for a Redis database, redis.value_max_bytes) on every node."
     BatchTooLarge "batch_too_large" 413 "The batch is too large."
         "Send at most 1,000 items and 8 MiB; send large values separately with PUT."
     UriTooLong "uri_too_long" 414 "The request target is too long."
