@@ -338,8 +338,7 @@ mod tests {
             (LIST, &paths["/v1/kv/{bucket}"]["get"]),
             (BATCH, &paths["/v1/batch"]["post"]),
         ] {
-            let taken =
-                NAMES.iter().filter(|(_, name, all)| *name != Name::Wait && all.contains(&asked));
+            let taken = NAMES.iter().filter(|(.., all)| all.contains(&asked));
             let told = operation["parameters"].as_array().unwrap().iter();
             let told = told.map(|it| it["$ref"].as_str().unwrap().rsplit('/').next().unwrap());
             let parameters = &description["components"]["parameters"];
