@@ -13,6 +13,8 @@ use crate::cluster::{ControlHandle, Identity};
 use crate::config::Config;
 use crate::coordinator::{Metrics, Serial};
 use crate::edge::access::Access;
+use crate::edge::history::History;
+use crate::edge::http::gateway::Gateway;
 use crate::edge::http::stats::HttpStats;
 use crate::edge::redis::stats::RedisStats;
 use crate::peer::{Me, PeerStats};
@@ -61,6 +63,10 @@ pub struct Shared {
     pub http_stats: Arc<HttpStats>,
     /// Counters of the port for Redis clients.
     pub redis_stats: Arc<RedisStats>,
+    /// Client requests of the last hour.
+    pub history: Mutex<History>,
+    /// Client requests that arrived on the admin port.
+    pub gateway: Gateway,
     /// Counters between nodes.
     pub peer_stats: Arc<PeerStats>,
     /// What workers take on and refuse.

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use kvasir_core::admin_api::problem::code;
 use kvasir_core::admin_api::routes::{Access, ROUTES};
 use kvasir_core::admin_api::{
-    InitRequest, OperationPlan, OperationRequest, OperationStatus, Probe, RepairStatus,
-    ReplicaRead, Status,
+    Activity, InitRequest, KeyOwners, OperationPlan, OperationRequest, OperationStatus, Probe,
+    RepairStatus, ReplicaRead, Status, Whoami,
 };
 
 const PAGE: &str = include_str!("../../../docs/reference/admin.md");
@@ -56,7 +56,11 @@ fn every_route_is_on_the_page_with_its_rule() {
     let expected = ROUTES
         .iter()
         .map(|route| {
-            let access = if route.access == Access::Open { "open" } else { "token" };
+            let access = match route.access {
+                Access::Open => "open",
+                Access::Token => "token",
+                Access::Data => "data",
+            };
             (format!("{} {}", route.method, route.path), access.to_owned(), route.built)
         })
         .collect();
@@ -100,4 +104,7 @@ fn the_examples_are_what_the_types_read() {
     example::<OperationPlan>("\"baseEpoch\"");
     example::<RepairStatus>("\"comparisonsTotal\"");
     example::<ReplicaRead>("\"keyHash\"");
+    example::<Activity>("\"stepMs\"");
+    example::<KeyOwners>("\"siblingsTotal\"");
+    example::<Whoami>("\"mayOperate\"");
 }

@@ -6,6 +6,7 @@ pub mod access;
 pub mod admin;
 pub mod admission;
 pub mod bounds;
+pub mod history;
 pub mod http;
 pub mod redis;
 pub mod settings;

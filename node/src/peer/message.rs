@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::batch::{self, Item, LeaseHolder, Many, Offer, Operation, RELAY_MAX};
 use super::body::{BodyError, bounded, decode, encode};
 use super::frame::Class;
+use super::inspection::Inspection;
 use super::pubsub::{PubSubReply, PubSubRequest};
 pub use super::refusal::Refusal;
 use crate::backpressure::Work;
@@ -135,6 +136,8 @@ pub enum Request {
     PubSub(PubSubRequest),
     /// The keys with these hashes have changed since [`Operation::Watch`]. Since 0.7.
     Changed(Vec<u64>),
+    /// Answered by JSON in a [`Reply::Message`]. Since 0.7.
+    Inspect(Inspection),
 }
 
 /// About the Lua scripts that a node has cached.
@@ -335,7 +338,7 @@ impl Request {
             | Self::Changed(_)
             | Self::Reclaim(_) => Class::Data,
             // The control thread asks for it, and has no other connections.
-            Self::Usage { selection: Selection::Node, .. } => Class::Control,
+            Self::Usage { selection: Selection::Node, .. } | Self::Inspect(_) => Class::Control,
             Self::Usage { .. } => Class::Data,
             Self::CopyRange { .. } => Class::Stream,
         }
@@ -374,6 +377,7 @@ impl Request {
             | Self::Script(_)
             | Self::PubSub(_)
             | Self::Changed(_)
+            | Self::Inspect(_)
             | Self::Relay(_) => Some(Work::Replica),
         }
     }
@@ -396,6 +400,7 @@ impl Request {
                 | Self::CopyRange { .. }
                 | Self::FetchDocument { .. }
                 | Self::MoveReport
+                | Self::Inspect(_)
         )
     }
 
@@ -425,6 +430,7 @@ impl Request {
             Self::Script(_) => "script",
             Self::PubSub(_) => "pubsub",
             Self::Changed(_) => "changed",
+            Self::Inspect(_) => "inspect",
             Self::ApplyAll { .. } => "apply_all",
             Self::Sum(_) => "sum",
             Self::ReadKeyedDigests(_) => "read_keyed_digests",
@@ -449,6 +455,7 @@ impl Request {
             | Self::ReadDigest { bucket, key }
             | Self::StandIn { bucket, key, .. }
             | Self::ReadStandIn { bucket, key }
+            | Self::Inspect(Inspection::Replica { bucket, key })
             | Self::Handoff { bucket, key, .. } => {
                 bounded("bucket", bucket, BUCKET_MAX_BYTES)?;
                 bounded("key", key, KEY_MAX_BYTES)?;
@@ -477,6 +484,7 @@ impl Request {
             | Self::Script(_)
             | Self::PubSub(_)
             | Self::Changed(_)
+            | Self::Inspect(Inspection::Activity { .. })
             | Self::Reclaim(_) => {}
         }
         Ok(request)

@@ -28,7 +28,7 @@ use crate::coordinator::Worker;
 use crate::coordinator::wire::Answer;
 use crate::edge::http::stats::HttpStats;
 use crate::peer::{
-    Hello, Incoming, Item, PeerHandler, Refusal, Replies, Reply, Request, Route, Scan,
+    Hello, Incoming, Inspection, Item, PeerHandler, Refusal, Replies, Reply, Request, Route, Scan,
     ScriptRequest,
 };
 use crate::planted::Bug;
@@ -37,6 +37,9 @@ use crate::replica::{Duty, Holder, Moving, Pass, View, moving};
 
 /// How long a request waits for a document that its sender knows already.
 const ON_ITS_WAY: Duration = Duration::from_millis(500);
+
+/// Answers [`Request::Inspect`].
+pub type Inspector = Box<dyn Fn(Inspection) -> LocalBoxFuture<'static, Result<Bytes, Refusal>>>;
 
 /// Answers the peers of one worker.
 pub struct Handler {
@@ -57,6 +60,8 @@ pub struct Handler {
     pub started: Instant,
     /// Requests that other nodes sent for their clients, counted by all workers.
     pub served: Arc<AtomicU64>,
+    /// The admin side of this node.
+    pub inspector: Inspector,
 }
 
 /// Who sent stored data, by which entry it was routed, and the generation that it is stamped with.
@@ -121,6 +126,10 @@ impl Handler {
                 self.worker.watches.wake(&keys);
                 Ok(Reply::Applied)
             }
+            Request::Inspect(inspection) => match self.listed(from) {
+                Ok(()) => (self.inspector)(inspection).await.map(Reply::Message),
+                Err(why) => Err(why),
+            },
             about_keys => self.serve_v1(from, about_keys, head).await,
         };
         done.unwrap_or_else(Reply::Refused)

@@ -132,6 +132,7 @@ pub(super) fn node(number: u8, document: Document, net: &MemoryNet) -> Handler {
         pace: Arc::new(Mutex::new(Pace::new(1 << 20))),
         started: Instant::now(),
         served: Arc::default(),
+        inspector: Box::new(|_| Box::pin(async { Ok(Bytes::new()) })),
     }
 }
 

@@ -36,6 +36,7 @@ use tokio::task::{JoinHandle, LocalSet};
 
 use crate::cluster::IdentityError;
 use crate::config::Config;
+use crate::edge::admin::node::inspect;
 use crate::edge::bounds::{self, READERS};
 use crate::edge::http::connection_migration::ConnectionMigration;
 use crate::faults::Faults;
@@ -166,6 +167,7 @@ fn start(config: Config, faults: Faults, single_node: bool) -> Result<ExitCode, 
         }
         tokio::task::spawn_local(crate::cluster::run(control.clone(), inbox));
         tokio::task::spawn_local(admin);
+        tokio::task::spawn_local(inspect::record(shared.clone(), control.clone()));
         if let Some(tls) = tls {
             tokio::task::spawn_local(tls::follow(tls));
         }

@@ -34,10 +34,11 @@ use crate::coordinator;
 use crate::edge::accept::Accepting;
 use crate::edge::access::Access;
 use crate::edge::access::failures::Port as Of;
-use crate::edge::admin::node::report;
+use crate::edge::admin::node::{inspect, report};
 use crate::edge::bounds::{self, TooFewFiles};
 use crate::edge::http::api::Api;
 use crate::edge::http::connection_migration::ConnectionMigration;
+use crate::edge::http::gateway::{self, Gateway};
 use crate::edge::http::server::Server;
 use crate::edge::http::stats::HttpStats;
 use crate::edge::redis::stats::RedisStats;
@@ -45,7 +46,7 @@ use crate::edge::redis::{self, batching::Gather, info::About, lua::Lua, run::Por
 use crate::edge::settings::Settings;
 use crate::edge::stats::RequestStats;
 use crate::peer::{Hello, Me, PeerListener, Peers};
-use crate::peer_service::Handler;
+use crate::peer_service::{Handler, Inspector};
 use crate::planted::Bug;
 use crate::pubsub::{Broker, Hub};
 use crate::replica::{
@@ -164,9 +165,7 @@ pub fn open(
     let (tenures, handovers) = (identity::tenures(&files)?, identity::handovers(&files)?);
     let (minter, nonce) = (minter(rng.next_u64(), identity.node, world), rng.next_u64());
     let (control, inbox) = ControlHandle::new();
-    let schedule =
-        Schedule::new(repair.interval.as_millis(), config.handoff.hints_max_age.as_millis());
-    let repairs = Arc::new(Repairs::new(schedule, trees.clone()));
+    let repairs = Arc::new(Repairs::new(repair_schedule(&config), trees.clone()));
     let replica = Replica::new((store, trees), minter, world.clock.clone(), world.planted);
     let replica = replica.with_usage(usage).freeing_after(config.reclaim.min_age.as_millis());
     let replica = Arc::new(replica.with_reserve(config.storage.reserve.0));
@@ -196,6 +195,8 @@ pub fn open(
         control,
         http_stats: Arc::new(HttpStats::new(requests)),
         redis_stats,
+        history: Default::default(),
+        gateway: Gateway::default(),
         peer_stats: Arc::default(),
         pressure: Arc::default(),
         drain,
@@ -213,6 +214,10 @@ pub fn open(
 fn minter(tag: u64, node: NodeId, world: &World) -> Arc<Minter> {
     let same = || node.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes);
     Arc::new(Minter::new(if world.planted.is(Bug::SameTag) { same() } else { tag }))
+}
+
+fn repair_schedule(config: &Config) -> Schedule {
+    Schedule::new(config.repair.interval.as_millis(), config.handoff.hints_max_age.as_millis())
 }
 
 fn serial(
@@ -455,8 +460,9 @@ impl Worker {
             pace: shared.pace.clone(),
             started: Instant::now(),
             served: shared.served.clone(),
+            inspector: inspector(shared.clone()),
         });
-        let repairing = background::start(&shared, &world, &coordinator);
+        let mut tasks = background::start(&shared, &world, &coordinator);
         let (config, stats) = (shared.config.clone(), shared.peer_stats.clone());
         let late_max = config.workers.late_max.0;
         let pressure = Pressure::new(bounds::shares(&config), late_max, shared.pressure.clone());
@@ -472,7 +478,9 @@ impl Worker {
         let grace = shared.config.node.grace.0;
         let access = shared.access.on(Of::Http, &http.address());
         let (bounds, counts, felt) = (limits.clone(), stats.clone(), pressure.clone());
-        let api = Api::new(coordinator, settings, access, bounds, counts, felt);
+        let api = Rc::new(Api::new(coordinator, settings, access, bounds, counts, felt));
+        let from_admin = shared.gateway.take_inbox().map(|jobs| gateway::serve(jobs, api.clone()));
+        tasks.extend(from_admin.map(tokio::task::spawn_local));
         let redis = redis.map(|listener| {
             let access = shared.access.on(Of::Redis, &listener.address());
             let port = redis_port(&shared, (&api, lua), access, &listener.address());
@@ -483,7 +491,7 @@ impl Worker {
         let tell =
             move |late| lender.iter().for_each(|to| to.report(packing::processor_time(), late));
         let feeling = tokio::task::spawn_local(async move { pressure.run(tell).await });
-        let server = Rc::new(Server::new(Rc::new(api), limits, stats, wall_ms));
+        let server = Rc::new(Server::new(api, limits, stats, wall_ms));
         // As a task it is polled when a client connects; this future is, whenever any task of the worker has work.
         let serving = server.run_with(Accepting(http), lending, shared.drain.clone(), grace);
         let serving = tokio::task::spawn_local(serving);
@@ -499,8 +507,15 @@ impl Worker {
         listener.drain(Instant::now() + grace).await;
         peers_task.abort();
         feeling.abort();
-        repairing.iter().for_each(tokio::task::JoinHandle::abort);
+        tasks.iter().for_each(tokio::task::JoinHandle::abort);
     }
+}
+
+fn inspector(shared: Arc<Shared>) -> Inspector {
+    Box::new(move |inspection| {
+        let shared = shared.clone();
+        Box::pin(async move { inspect::answer(&shared, inspection).await })
+    })
 }
 
 /// What Redis clients of a worker meet: the coordinator, settings and memory of its client API.

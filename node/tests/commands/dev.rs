@@ -355,3 +355,55 @@ fn everything_is_encrypted_on_demand_and_the_printed_lines_work() {
     let lines: Vec<&str> = said.lines().collect();
     assert!(lines.len() == 2 && lines[0] == "milk" && lines[1].contains("tls_required"), "{said}");
 }
+
+/// The JSON that the admin port of node 0 responds with; a request with a body is a `POST`.
+fn admin(dev: &Dev, target: &str, body: &str) -> serde_json::Value {
+    let mut stream = std::net::TcpStream::connect(("127.0.0.1", dev.base + 200)).unwrap();
+    let (method, length) = (if body.is_empty() { "GET" } else { "POST" }, body.len());
+    let headers = format!("Host: localhost\r\nConnection: close\r\nContent-Length: {length}");
+    write!(stream, "{method} {target} HTTP/1.1\r\n{headers}\r\n\r\n{body}").unwrap();
+    let response = std::io::read_to_string(stream).unwrap();
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+}
+
+#[test]
+#[ignore = "starts real nodes: tests/run slow"]
+fn one_admin_port_shows_six_nodes_with_one_down() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut dev = Dev::shaped(&folder.path().join("cluster"), &["--nodes", "6"], "are ready");
+    dev.wait_for(&format!("web console: http://127.0.0.1:{}/ui/", dev.base + 200));
+    for number in 0..20 {
+        let put = format!(r#"[{{"op":"put","bucket":"b","key":"k","value":"{number:01000}"}}]"#);
+        assert_eq!(admin(&dev, "/v1/data/batch?w=all", &put)[0]["status"], 204);
+    }
+    let owners = |dev: &Dev| admin(dev, "/v1/owners?bucket=b&key=k", "")["owners"].take();
+    let all = owners(&dev);
+    for owner in 0..3 {
+        let replica = &all[owner]["replica"];
+        assert_eq!(replica, &all[0]["replica"]);
+        assert_eq!(replica["siblingsTotal"], 20);
+        assert_eq!(replica["siblings"].as_array().unwrap().len(), 16, "a summary is bounded");
+        assert_eq!(replica["siblings"][0]["valueBytes"], 1_000);
+        assert_eq!(replica["siblings"][0]["previewBase64"].as_str().unwrap().len(), 172);
+    }
+    let status = admin(&dev, "/v1/status", "");
+    let other = usize::from(all[0]["node"] == status["answeredBy"]);
+    let mut nodes = status["nodes"].as_array().unwrap().iter();
+    let machine = &nodes.find(|node| node["id"] == all[other]["node"]).unwrap()["machine"];
+    dev.tell(&machine.as_str().unwrap().replace("dev-", "kill "), "was killed");
+    let left = owners(&dev);
+    for owner in 0..3 {
+        assert_eq!(left[owner]["failure"].is_string(), owner == other, "{left}");
+    }
+    let sum = |activity: &serde_json::Value, list: &str, field: &str| -> u64 {
+        activity[list].as_array().unwrap().iter().filter_map(|one| one[field].as_u64()).sum()
+    };
+    let is_complete = |_| {
+        std::thread::sleep(Duration::from_millis(200));
+        let activity = admin(&dev, "/v1/activity?step=60", "");
+        let counts = (sum(&activity, "points", "requests"), sum(&activity, "nodes", "keys"));
+        activity["nodes"].as_array().unwrap().len() == 5 && counts == (20, 2)
+    };
+    assert!((0..100).any(is_complete), "{}", admin(&dev, "/v1/activity?step=60", ""));
+}

@@ -138,6 +138,7 @@ const NODE: &[Row] = &[
     ("edge/access", &["remote", "config"]),
     ("edge/admission", &["backpressure", "coordinator"]),
     ("edge/stats", &[]),
+    ("edge/history", &["edge/stats"]),
     (
         "edge/http",
         &[
@@ -182,6 +183,7 @@ const NODE: &[Row] = &[
             "coordinator",
             "pubsub",
             "edge/access",
+            "edge/history",
             "edge/http",
             "edge/redis",
         ],
@@ -189,6 +191,7 @@ const NODE: &[Row] = &[
     (
         "edge/admin",
         &[
+            "config",
             "remote",
             "tls",
             "backpressure",

@@ -222,6 +222,9 @@ fn greet(folder: &Folder, cluster: &Cluster) {
         tell(&format!("  redis-cli --tls{trust} -p {port} ping"));
     }
     tell(&format!("{}\n", exports(&plans)));
+    if let Some(plan) = plans.first() {
+        tell(&format!("web console: {}{}\n", plan.admin_url(), kvasir_core::admin_api::routes::UI));
+    }
     if let Some(path) = cluster.credentials().token_file {
         tell(&format!(
             "access control is on; for full permissions use --token-file {}\n",

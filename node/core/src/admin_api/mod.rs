@@ -9,11 +9,13 @@
 //! end in `Bytes`; digests and tags are lower-case hexadecimal strings, since JSON readers that
 //! hold numbers as floats would garble 64 bits.
 
+pub mod activity;
 pub mod assemble;
 pub mod buckets;
 pub mod cluster;
 pub mod health;
 pub mod operations;
+pub mod owners;
 pub mod planned;
 pub mod probes;
 pub mod problem;
@@ -22,7 +24,9 @@ pub mod replica;
 pub mod routes;
 pub mod sharing;
 pub mod status;
+pub mod whoami;
 
+pub use activity::Activity;
 pub use assemble::Answering;
 pub use buckets::{BucketAnswer, BucketList, Cleared, ClusterIdentity};
 pub use cluster::{BucketDefaults, DocumentAnswer, DocumentPut, InitRequest};
@@ -31,6 +35,7 @@ pub use operations::{
     NodePlan, OperationKind, OperationPlan, OperationRequest, OperationState, OperationStatus,
     PartitionName, PlannedMove, Risk, RiskLevel,
 };
+pub use owners::{KeyOwner, KeyOwners, ReplicaSummary};
 pub use planned::{FewestMachines, MachineRisk};
 pub use probes::{Check, Probe, ProbeStatus};
 pub use problem::{Answered, Problem};
@@ -44,6 +49,7 @@ pub use status::{
     AccessStatus, ClusterStatus, DefaultsStatus, DiskDamage, HandoffLoad, HeldUp, Liveness,
     NodeLoad, NodeStatus, PressureLoad, ReclaimLoad, Status, TlsStatus,
 };
+pub use whoami::{Denial, Whoami};
 
 #[cfg(test)]
 mod tests;

@@ -25,6 +25,26 @@ pub const OPERATION: &str = "/v1/operations/{id}";
 pub const REPAIR: &str = "/v1/repair";
 /// What this replica alone holds under a key.
 pub const REPLICA: &str = "/v1/replica/{bucket}/{key}";
+/// Recent requests of the whole cluster, and each member's keys, disk and background work; `?step=SECONDS`.
+pub const ACTIVITY: &str = "/v1/activity";
+/// Who the caller is and what it may do; `?bucket=NAME`.
+pub const WHOAMI: &str = "/v1/whoami";
+/// The owners of a key and their replicas; `?bucket=NAME&key=KEY`.
+pub const OWNERS: &str = "/v1/owners";
+/// `GET /v1/buckets` of the client API.
+pub const DATA_BUCKETS: &str = "/v1/data/buckets";
+/// `GET /v1/usage` of the client API.
+pub const DATA_USAGE: &str = "/v1/data/usage";
+/// `GET /v1/kv/{bucket}` of the client API.
+pub const DATA_LIST: &str = "/v1/data/kv/{bucket}";
+/// `POST /v1/batch` of the client API.
+pub const DATA_BATCH: &str = "/v1/data/batch";
+/// The web console.
+pub const UI: &str = "/ui/";
+/// Redirects to [`UI`].
+pub const UI_REDIRECT: &str = "/ui";
+/// A script, style sheet or icon of the web console.
+pub const UI_FILE: &str = "/ui/{file}";
 
 /// Who may call a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,6 +53,8 @@ pub enum Access {
     Open,
     /// `Authorization: Bearer TOKEN`, unless the listener is bound to a loopback address.
     Token,
+    /// As `Token`, or a user with `cluster: view`; the user's grants apply as on the client port.
+    Data,
 }
 
 /// One method on one path.
@@ -53,7 +75,7 @@ const fn route(method: &'static str, path: &'static str, access: Access, built: 
 }
 
 /// Every route of the admin port.
-pub const ROUTES: [Route; 14] = [
+pub const ROUTES: [Route; 24] = [
     route("GET", LIVEZ, Access::Open, true),
     route("GET", READYZ, Access::Open, true),
     route("GET", STARTUPZ, Access::Open, true),
@@ -68,6 +90,16 @@ pub const ROUTES: [Route; 14] = [
     route("GET", REPAIR, Access::Open, true),
     route("POST", REPAIR, Access::Token, true),
     route("GET", REPLICA, Access::Token, true),
+    route("GET", ACTIVITY, Access::Open, true),
+    route("GET", WHOAMI, Access::Open, true),
+    route("GET", OWNERS, Access::Data, true),
+    route("GET", DATA_BUCKETS, Access::Data, true),
+    route("GET", DATA_USAGE, Access::Data, true),
+    route("GET", DATA_LIST, Access::Data, true),
+    route("POST", DATA_BATCH, Access::Data, true),
+    route("GET", UI, Access::Open, true),
+    route("GET", UI_REDIRECT, Access::Open, true),
+    route("GET", UI_FILE, Access::Open, true),
 ];
 
 /// A path with its names in braces filled in, in order, each percent-encoded so that it stays one
@@ -119,7 +151,9 @@ mod tests {
     #[test]
     fn whatever_changes_something_wants_a_token() {
         for route in ROUTES {
-            if route.method != "GET" || route.path == REPLICA {
+            if route.path.starts_with("/v1/data/") || route.path == OWNERS {
+                assert_eq!(route.access, Access::Data, "{} {}", route.method, route.path);
+            } else if route.method != "GET" || route.path == REPLICA {
                 assert_eq!(route.access, Access::Token, "{} {}", route.method, route.path);
             }
         }

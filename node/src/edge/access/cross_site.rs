@@ -51,6 +51,33 @@ pub fn check(
     Ok(())
 }
 
+/// The stricter rule for data on the admin port, where `http.origins` does not apply. Other sites get
+/// nothing, whatever the method. A caller without credentials must use an address that no DNS
+/// server can rebind, whatever the port, since a tunnel may have changed it.
+///
+/// # Errors
+/// [`Reason::ForeignPage`].
+pub fn check_data(headers: &HeaderMap, has_credentials: bool) -> Result<(), Refusal> {
+    let refuse = |detail, hint| Err(Refusal::new(Reason::ForeignPage, detail, hint));
+    if headers.get(FETCH_SITE).is_some_and(|site| site != "same-origin" && site != "none") {
+        return refuse("cross-site browser requests are not allowed", "use the console at /ui/");
+    }
+    let is_fixed = |host: &str| {
+        let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
+        name.starts_with('[')
+            || name.parse::<IpAddr>().is_ok()
+            || name.eq_ignore_ascii_case("localhost")
+    };
+    if !has_credentials && headers.get(HOST).is_some_and(|host| !host.to_str().is_ok_and(is_fixed))
+    {
+        return refuse(
+            "without a token, data is served only under an IP address or `localhost`",
+            "open 127.0.0.1; behind a proxy, set access.trust_loopback to false and use a token",
+        );
+    }
+    Ok(())
+}
+
 fn refusal(detail: &str) -> Refusal {
     let hint = "add the page's origin to http.origins, open 127.0.0.1 directly, or use a non-browser \
          client";

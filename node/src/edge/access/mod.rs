@@ -9,6 +9,7 @@
 //! Only hashes of tokens are kept, and they are compared in constant time, so neither a memory dump nor the time of a
 //! refusal tells one. All listeners of a node share what is here.
 
+mod admin_data;
 pub mod authentication;
 pub mod cross_site;
 pub mod failures;

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use kvasir_core::admin_api::{
-    Answered, DocumentAnswer, DocumentPut, InitRequest, OperationPlan, OperationRequest,
-    OperationStatus, PartitionHealth, Probe, ReclaimLoad, RepairRequest, RepairStatus, ReplicaRead,
-    Status,
+    Activity, Answered, DocumentAnswer, DocumentPut, InitRequest, KeyOwners, OperationPlan,
+    OperationRequest, OperationStatus, PartitionHealth, Probe, ReclaimLoad, RepairRequest,
+    RepairStatus, ReplicaRead, Status,
 };
 use kvasir_core::id::NodeId;
 use kvasir_storage::StoreStats;
@@ -21,6 +21,7 @@ use crate::backpressure::PressureStats;
 use crate::coordinator;
 use crate::edge::access::Access;
 use crate::edge::bounds::Bounds;
+use crate::edge::http::gateway::Gateway;
 use crate::edge::http::stats::HttpStats;
 use crate::edge::redis::stats::RedisStats;
 use crate::peer::PeerStats;
@@ -67,6 +68,18 @@ pub trait AdminBackend {
     fn cancel_operation(&self, id: String) -> LocalBoxFuture<'_, Answered<OperationStatus>>;
     /// What this replica alone holds under a key, without asking others and without repair.
     fn replica_read(&self, bucket: Bytes, key: Bytes) -> LocalBoxFuture<'_, Answered<ReplicaRead>>;
+    /// Recent requests and the state of all members that respond in time.
+    fn activity(&self, step_seconds: u32) -> LocalBoxFuture<'_, Activity>;
+    /// The owners of a key, which are asked for their replicas if `with_replicas`.
+    fn owners(
+        &self,
+        bucket_and_key: (Bytes, Bytes),
+        with_replicas: bool,
+    ) -> LocalBoxFuture<'_, Answered<KeyOwners>>;
+    /// The way to the client API.
+    fn gateway(&self) -> &Gateway;
+    /// Whether the client port refuses plaintext.
+    fn clients_need_tls(&self) -> bool;
 }
 
 /// What the metrics page is made from.

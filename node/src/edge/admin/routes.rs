@@ -13,6 +13,7 @@ use hyper::body::{Body, Incoming};
 use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Request, Response, StatusCode};
+use kvasir_core::access::{Cluster, Rights};
 use kvasir_core::admin_api::operations::BUILT;
 use kvasir_core::admin_api::problem::code;
 use kvasir_core::admin_api::routes::{self, ROUTES, Route};
@@ -25,11 +26,13 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::backend::AdminBackend;
-use super::metrics;
+use super::query::{self, bad_query};
+use super::{console, data, metrics};
 use crate::edge::access::refusal::Refusal;
 use crate::edge::access::{Access, Wish, shown};
 use crate::edge::http::Answer;
-use crate::edge::http::body::{self, Budget};
+use crate::edge::http::batch;
+use crate::edge::http::body::{self, Budget, Taken};
 use crate::edge::http::content::Content;
 use crate::edge::http::limits::HttpLimits;
 use crate::edge::http::path::unescape;
@@ -86,7 +89,10 @@ impl<B: AdminBackend> Admin<B> {
             true => self.call(route, (&head, remote), body, may_see_secrets).await,
             false => Err(unsupported("this route")),
         };
-        let answer = answered.unwrap_or_else(|problem| refusal(&problem, &path));
+        let mut answer = answered.unwrap_or_else(|problem| refusal(&problem, &path));
+        if route.access == By::Data || route.path == routes::WHOAMI {
+            console::protect(answer.headers_mut());
+        }
         if let Some(known) = changes {
             self.access.changed(
                 &known,
@@ -105,9 +111,22 @@ impl<B: AdminBackend> Admin<B> {
         head: &Parts,
         remote: &Remote,
     ) -> Result<(bool, Option<Arc<Known>>), Refusal> {
-        const FOR_ALL: [&str; 4] =
-            [routes::LIVEZ, routes::READYZ, routes::STARTUPZ, routes::METRICS];
+        const FOR_ALL: [&str; 8] = [
+            routes::LIVEZ,
+            routes::READYZ,
+            routes::STARTUPZ,
+            routes::METRICS,
+            routes::WHOAMI,
+            routes::UI,
+            routes::UI_REDIRECT,
+            routes::UI_FILE,
+        ];
         self.access.check_page(&head.method, &head.headers, &[], remote)?;
+        if route.access == By::Data {
+            let tls = self.backend.clients_need_tls();
+            let known = self.access.may_reach_data((&head.headers, remote), route.path, tls)?;
+            return Ok((known.user.cluster == Cluster::Operate, None));
+        }
         if route.access == By::Token {
             let known = self.access.may_operate(&head.headers, remote, route.path)?;
             let only_asks = route.method == "GET" || flag(head.uri.query(), "dryRun") == Ok(true);
@@ -151,6 +170,20 @@ impl<B: AdminBackend> Admin<B> {
                 let request: OperationRequest = self.read(body, &head.headers).await?;
                 self.operate(request, dry_run).await
             }
+            (_, routes::UI | routes::UI_REDIRECT | routes::UI_FILE) => {
+                console::file(head.uri.path())
+            }
+            (_, routes::ACTIVITY) => {
+                Ok(json(&backend.activity(query::step(head.uri.query())?).await))
+            }
+            (_, routes::WHOAMI) => {
+                let (bucket, tls) = (query::bucket(head.uri.query())?, backend.clients_need_tls());
+                let about = (route.path, bucket.as_deref());
+                let whoami = self.access.whoami((&head.headers, remote), about, tls);
+                Ok(json(&whoami.map_err(Refusal::problem)?))
+            }
+            (_, routes::OWNERS) => self.owners(head, remote, may_see_secrets).await,
+            _ if route.access == By::Data => self.pass_on(head, remote, body).await,
             _ => {
                 no_query(head.uri.query())?;
                 self.plain(route, head, body, may_see_secrets).await
@@ -210,6 +243,36 @@ impl<B: AdminBackend> Admin<B> {
         }
     }
 
+    /// Replicas hold deleted and expired values too, so only operators see them, as on [`routes::REPLICA`].
+    async fn owners(&self, head: &Parts, remote: &Remote, operates: bool) -> Answered<Answer> {
+        let (bucket, key) = query::bucket_and_key(head.uri.query())?;
+        if !operates {
+            let wish = Wish { route: routes::OWNERS, bucket: &bucket, rights: Rights::READ };
+            self.access.may(shown(&head.headers), remote, wish).map_err(Refusal::problem)?;
+        }
+        Ok(json(&self.backend.owners((bucket, key), operates).await?))
+    }
+
+    /// Has the client API answer, with the caller's credentials.
+    async fn pass_on<R>(&self, head: &Parts, remote: &Remote, body: R) -> Answered<Answer>
+    where
+        R: Body<Data = Bytes>,
+        R::Error: std::fmt::Display,
+    {
+        let gateway = self.backend.gateway();
+        let slot = gateway.enter().map_err(data::problem)?;
+        let limits = (&self.limits, batch::BODY_MAX_BYTES);
+        // The slots bound these bodies, which must not use up the budget of changes to the cluster.
+        let budget = Budget::new(batch::BODY_MAX_BYTES, Arc::default());
+        let (body, _) = read_body(body, &head.headers, limits, &budget).await?;
+        let request = data::client_request(head, body)?;
+        let Ok(response) = timeout(PATIENCE, gateway.send(slot, request, remote)).await else {
+            let detail = "the node did not respond within 30 s; a write may still be stored";
+            return Err(Box::new(Problem::new(code::UNAVAILABLE, detail)));
+        };
+        Ok(response.map_err(data::problem)?.map(Content::from))
+    }
+
     async fn operate(&self, request: OperationRequest, dry_run: bool) -> Answered<Answer> {
         request.validate().map_err(Box::new)?;
         if dry_run && request.moves_data() && !OperationPlan::is_planned(request.kind) {
@@ -230,15 +293,8 @@ impl<B: AdminBackend> Admin<B> {
         R: Body<Data = Bytes>,
         R::Error: std::fmt::Display,
     {
-        let read = body::read(body, headers, (&self.limits, BODY_MAX_BYTES), &self.budget).await;
-        let (bytes, _taken) = read.map_err(|problem| {
-            let code = match problem.code() {
-                Code::ValueTooLarge => code::BODY_TOO_LARGE,
-                Code::Overloaded => code::UNAVAILABLE,
-                _ => code::MALFORMED_BODY,
-            };
-            Box::new(Problem::new(code, problem.detail()))
-        })?;
+        let (bytes, _taken) =
+            read_body(body, headers, (&self.limits, BODY_MAX_BYTES), &self.budget).await?;
         serde_json::from_slice(&bytes).map_err(|error| {
             Box::new(Problem::new(
                 code::MALFORMED_BODY,
@@ -252,6 +308,26 @@ impl<B: AdminBackend + 'static> Handler for Admin<B> {
     async fn handle(self: Rc<Self>, request: Request<Incoming>, remote: Rc<Remote>) -> Answer {
         self.answer(request, &remote).await
     }
+}
+
+async fn read_body<R>(
+    body: R,
+    headers: &HeaderMap,
+    limits: (&HttpLimits, usize),
+    budget: &Budget,
+) -> Answered<(Bytes, Taken)>
+where
+    R: Body<Data = Bytes>,
+    R::Error: std::fmt::Display,
+{
+    body::read(body, headers, limits, budget).await.map_err(|problem| {
+        let code = match problem.code() {
+            Code::ValueTooLarge => code::BODY_TOO_LARGE,
+            Code::Overloaded => code::UNAVAILABLE,
+            _ => code::MALFORMED_BODY,
+        };
+        Box::new(Problem::new(code, problem.detail()))
+    })
 }
 
 /// The route of a method and a raw path; `HEAD` is `GET` without the body.
@@ -315,10 +391,6 @@ fn no_query(query: Option<&str>) -> Answered<()> {
         "" => Ok(()),
         _ => Err(bad_query("this route takes no parameters".to_owned())),
     }
-}
-
-fn bad_query(detail: String) -> Box<Problem> {
-    Box::new(Problem::new(code::BAD_QUERY, detail))
 }
 
 fn bad_path(detail: &str) -> Box<Problem> {

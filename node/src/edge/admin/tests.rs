@@ -1,6 +1,7 @@
 //! The admin port over a backend that answers from fixed values, and docs/reference/metrics.md against the page.
 
 mod access;
+mod console;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -16,9 +17,10 @@ use hyper::Request;
 use kvasir_core::admin_api::problem::code;
 use kvasir_core::admin_api::routes::{Access as By, ROUTES};
 use kvasir_core::admin_api::{
-    Answered, Check, DocumentAnswer, DocumentPut, HeldUp, InitRequest, OperationPlan,
-    OperationRequest, OperationState, OperationStatus, PartitionHealth, PartitionName, Probe,
-    Problem, ReclaimLoad, RepairRequest, RepairStatus, ReplicaRead, Risk, RiskLevel, Status,
+    Activity, Answered, Check, DocumentAnswer, DocumentPut, HeldUp, InitRequest, KeyOwners,
+    OperationPlan, OperationRequest, OperationState, OperationStatus, PartitionHealth,
+    PartitionName, Probe, Problem, ReclaimLoad, RepairRequest, RepairStatus, ReplicaRead, Risk,
+    RiskLevel, Status,
 };
 use kvasir_core::gossip;
 use kvasir_core::hinted_handoff::Cap;
@@ -33,6 +35,7 @@ use crate::background::RepairMetrics;
 use crate::edge::access::Access;
 use crate::edge::access::failures::Port;
 use crate::edge::bounds::Bounds;
+use crate::edge::http::gateway::Gateway;
 use crate::edge::http::stats::HttpStats;
 use crate::edge::stats::Operation;
 use crate::peer::PeerStats;
@@ -46,6 +49,8 @@ const N1: &str = "01010101-0101-0101-0101-010101010101";
 struct Fixed {
     ready: Cell<bool>,
     hang: Cell<bool>,
+    clients_need_tls: Cell<bool>,
+    gateway: Gateway,
     failure: RefCell<Option<Problem>>,
     /// What reached the backend, in order.
     calls: RefCell<Vec<String>>,
@@ -189,6 +194,29 @@ impl AdminBackend for Fixed {
         };
         async move { noted.map(|()| read) }.boxed_local()
     }
+
+    fn activity(&self, step_seconds: u32) -> LocalBoxFuture<'_, Activity> {
+        Box::pin(async move { Activity::of(step_seconds, vec![], &[]) })
+    }
+
+    fn owners(
+        &self,
+        (bucket, key): (Bytes, Bytes),
+        with_replicas: bool,
+    ) -> LocalBoxFuture<'_, Answered<KeyOwners>> {
+        let noted = self.note(format!("owners {bucket:?} {key:?} {with_replicas}"));
+        let partition = PartitionName { bits: 6, index: 9 };
+        let owners = KeyOwners { partition, key_hash: "00".to_owned(), owners: vec![] };
+        async move { noted.map(|()| owners) }.boxed_local()
+    }
+
+    fn gateway(&self) -> &Gateway {
+        &self.gateway
+    }
+
+    fn clients_need_tls(&self) -> bool {
+        self.clients_need_tls.get()
+    }
 }
 
 struct Bench {
@@ -199,6 +227,7 @@ struct Bench {
 impl Bench {
     fn new(access: Access) -> Self {
         let backend = Rc::new(Fixed::default());
+        tokio::spawn(console::echo(backend.gateway.take_inbox().unwrap()));
         Self { backend: backend.clone(), admin: Admin::new(backend, access) }
     }
 
@@ -276,17 +305,20 @@ async fn probes_plain_and_verbose() {
 
 #[tokio::test]
 async fn every_route_has_its_rule() {
-    let bench = Bench::guarded();
     for route in ROUTES {
+        // One port would slow down the wrong tokens after the tenth route.
+        let bench = Bench::guarded();
         let target = target(route.path);
         let none = bench.ask(route.method, &target, "", "{}").await;
         let wrong = bench.ask(route.method, &target, "t0ken2", "{}").await;
         let right = bench.ask(route.method, &target, "t0ken", "{}").await;
         let name = format!("{} {target}", route.method);
-        if route.access == By::Token {
+        if route.access != By::Open {
             assert_eq!(none.problem(), (401, "token_required".into()), "{name}");
             assert_eq!(none.headers["www-authenticate"], "Bearer");
             assert_eq!(wrong.problem(), (403, "token_refused".into()), "{name}");
+        } else if route.path == "/v1/whoami" {
+            assert_eq!((none.status, wrong.status), (200, 403), "{name}");
         } else {
             assert!(none.status != 401 && wrong.status != 403, "{name}");
         }

@@ -23,6 +23,7 @@ pub mod connection_migration;
 pub mod content;
 pub mod cors;
 pub mod framing;
+pub mod gateway;
 pub mod get;
 pub mod headers;
 mod json;

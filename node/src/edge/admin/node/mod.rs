@@ -1,5 +1,6 @@
 //! The admin API's backend: reads the control thread's state and commits changes by consensus.
 
+pub mod inspect;
 mod repairs;
 pub mod report;
 
@@ -15,16 +16,20 @@ use kvasir_core::admin_api::probes::{
 };
 use kvasir_core::admin_api::problem::code;
 use kvasir_core::admin_api::{
-    Answered, Check, DocumentAnswer, DocumentPut, InitRequest, OperationPlan, OperationRequest,
-    OperationStatus, Probe, Problem, RepairRequest, RepairStatus, ReplicaRead, Status,
+    Activity, Answered, Check, DocumentAnswer, DocumentPut, InitRequest, KeyOwners, OperationPlan,
+    OperationRequest, OperationStatus, Probe, Problem, RepairRequest, RepairStatus, ReplicaRead,
+    Status,
 };
 use kvasir_core::usage::Selection;
 use tokio::time::Instant;
 
 use super::backend::{AdminBackend, Metrics};
 use crate::cluster::{Changes, Control, changes};
+use crate::config::TlsLevel;
 use crate::coordinator::survey;
+use crate::edge::http::gateway::Gateway;
 use crate::shared::Shared;
+use crate::tls::Port;
 
 /// For how long a status waits for the counts of other members.
 const USAGE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -175,6 +180,26 @@ impl AdminBackend for Backend {
                 Err(error) => problem(code::STORAGE_FAILED, error.to_string()),
             }
         })
+    }
+
+    fn activity(&self, step_seconds: u32) -> LocalBoxFuture<'_, Activity> {
+        Box::pin(inspect::activity(&self.shared, &self.control, step_seconds))
+    }
+
+    fn owners(
+        &self,
+        bucket_and_key: (Bytes, Bytes),
+        with_replicas: bool,
+    ) -> LocalBoxFuture<'_, Answered<KeyOwners>> {
+        Box::pin(inspect::owners((&self.shared, &self.control), bucket_and_key, with_replicas))
+    }
+
+    fn gateway(&self) -> &Gateway {
+        &self.shared.gateway
+    }
+
+    fn clients_need_tls(&self) -> bool {
+        self.shared.tls.as_ref().is_some_and(|tls| tls.level(Port::Http) == TlsLevel::Require)
     }
 }
 

@@ -175,7 +175,7 @@ pub fn tell_damage(shared: &Shared, told: &mut Option<DiskDamage>) {
     }
 }
 
-fn handoff(shared: &Shared) -> Option<HandoffLoad> {
+pub(super) fn handoff(shared: &Shared) -> Option<HandoffLoad> {
     let (copies, hints) = shared.standins.shelves().held();
     let failure = shared.standins.shelves().uncountable();
     (copies.entries + hints.entries > 0 || failure.is_some()).then_some(HandoffLoad {

@@ -1,0 +1,165 @@
+// One key: its values side by side, resolving a conflict, and its replicas.
+
+/** @import { Cluster } from "./cluster.js" */
+/** @import { Child } from "./dom.js" */
+/** @import { View } from "./main.js" */
+/** @import { Bytes, Owners, Whoami } from "./schema.js" */
+/** @import { Value } from "./value.js" */
+import { Refused, call, failure, onKey } from "./api.js";
+import { breadcrumbs } from "./buckets.js";
+import { badge, card, facts, h, notice, redraw, submit } from "./dom.js";
+import { duration, moment, printable, size, toBase64, toUrl } from "./format.js";
+import { position, replicas } from "./replicas.js";
+import { download, fromDraft, isEditedAsHex, readValue, toDraft } from "./value.js";
+
+/** @typedef {{ value: Value, number: number, draft?: string, problem?: () => Child, isSaving?: boolean }} Resolution */
+/** @typedef {{ mayWrite: boolean, owners?: Owners, values?: Value[], context?: string | null, error?: unknown, at: number }} Reading */
+
+/** @type {(bucket: Bytes, key: Bytes) => Promise<Reading>} */
+async function read(bucket, key) {
+  /** @type {Reading} */
+  const reading = { mayWrite: false, at: Date.now() };
+  try {
+    const me = /** @type {Whoami} */ (await call(`whoami?bucket=${toUrl(bucket)}`));
+    reading.mayWrite = me.mayWrite;
+    // The replicas first, because reading the key repairs them.
+    if (me.mayRead || me.mayOperate) reading.owners = await call(`owners?bucket=${toUrl(bucket)}&key=${toUrl(key)}`);
+    if (!me.mayRead) throw new Refused({ detail: `${me.user} may not read this bucket`, hint: "sign in with another token" });
+    const { siblings = [], context } = await onKey(bucket, key, { op: "get" });
+    return { ...reading, values: siblings.map(readValue), context };
+  } catch (error) {
+    return { ...reading, error };
+  }
+}
+
+/** @param {string | null} expires */
+function ttl(expires) {
+  if (!expires) return "None";
+  const left = Date.parse(expires) - Date.now();
+  return h("span", { title: `Expires ${moment(Date.parse(expires))}` }, left > 0 ? `${duration(left)} left` : "Expired");
+}
+
+/** @type {(title: string, value: Value, actions: Child) => HTMLElement} */
+function valueCard(title, value, actions) {
+  const { sibling, bytes, kind, omitted } = value;
+  // Increments have no timestamp.
+  const modified = Date.parse(sibling.modified);
+  return card(
+    title,
+    [`${kind} · ${size(bytes.length)}`, h("button", { onclick: () => download(value) }, "Download")],
+    h("div.content", {}, value.draw(), omitted && h("p.body.muted", {}, `${omitted} not shown. Download the value to see all of it.`)),
+    h("div.body", {}, facts([["Written", modified > 0 ? moment(modified) : "Not recorded"], ["TTL", ttl(sibling.expires)], ["Content type", h("span.data", {}, sibling.content_type ?? "None")]])),
+    actions && h("footer.actions", {}, actions),
+  );
+}
+
+/** @implements {View} */
+export class KeyView {
+  title = "Key";
+  tab = "buckets";
+  needsRing = true;
+  /** @type {Reading | undefined} */
+  reading;
+  /** @type {Resolution | undefined} */
+  resolution;
+  wasSaved = false;
+
+  /** @param {Bytes} bucket @param {Bytes} key */
+  constructor(bucket, key) {
+    this.bucket = bucket;
+    this.key = key;
+  }
+
+  async load() {
+    // An open resolution keeps its reading: a newer context would overwrite siblings that the user has not seen.
+    const reading = this.resolution ? undefined : await read(this.bucket, this.key);
+    if (!this.resolution) this.reading = reading;
+    redraw();
+  }
+
+  /** @param {Resolution} [resolution] */
+  choose(resolution) {
+    Object.assign(this, { resolution, wasSaved: false });
+    redraw(resolution ? (resolution.draft === undefined ? "resolve" : "draft") : "main");
+  }
+
+  /** @param {Resolution} resolution */
+  async save(resolution) {
+    if (resolution.isSaving) return;
+    const { value, draft } = resolution;
+    const bytes = draft === undefined ? value.bytes : fromDraft(value, draft);
+    if (typeof bytes === "string") {
+      resolution.problem = () => notice("bad", bytes);
+      return redraw("draft");
+    }
+    Object.assign(resolution, { isSaving: true, problem: undefined });
+    redraw();
+    try {
+      const { content_type, expires } = value.sibling;
+      const expires_ms = expires && Date.parse(expires);
+      await onKey(this.bucket, this.key, { op: "put", value_b64: toBase64(bytes), context: this.reading?.context, content_type, expires_ms });
+      Object.assign(this, { reading: await read(this.bucket, this.key), resolution: undefined, wasSaved: true });
+      redraw("main");
+    } catch (error) {
+      const isUnknown = !(error instanceof Refused) || error.problem.may_be_stored || error.problem.code === "unavailable";
+      const what = isUnknown ? "The write failed but may have been stored; cancel and refresh to see" : "Nothing was written";
+      Object.assign(resolution, { isSaving: false, problem: () => failure(what, error) });
+      redraw();
+    }
+  }
+
+  /** @param {Resolution} resolution @param {number} total */
+  resolver(resolution, total) {
+    const { value, number, draft, problem, isSaving } = resolution;
+    const oninput = (/** @type {{ target: HTMLTextAreaElement }} */ event) => void (resolution.draft = event.target.value);
+    const editor = draft !== undefined && [
+      h("label", { for: "draft" }, isEditedAsHex(value) ? "New value, in hexadecimal" : "New value"),
+      h("textarea.mono", { id: "draft", rows: 8, spellcheck: "false", oninput }, draft),
+    ];
+    const form = h(
+      "form.body.stack",
+      { id: `resolution-${number}-${draft === undefined}`, onsubmit: submit(() => this.save(resolution)) },
+      editor,
+      h("p", {}, `${editor ? "This value" : `Sibling ${number}`} replaces all ${total} siblings, with the content type and expiry of sibling ${number}. This cannot be undone.`),
+      h("div.optional", {}, problem?.()),
+      h("div.actions", {}, h("button.primary", { id: "resolve" }, isSaving ? "Writing…" : "Resolve conflict"), h("button", { type: "button", onclick: () => this.choose() }, "Cancel")),
+    );
+    return card(editor ? `Edit sibling ${number}` : `Keep sibling ${number}`, null, form);
+  }
+
+  /** @param {Reading} reading */
+  values({ values, mayWrite, error }) {
+    if (!values) return [failure("Cannot read the key", error)];
+    const saved = this.wasSaved && (values.length > 1 ? notice("warn", "Your value was written, but another write arrived meanwhile.") : notice("good", "The conflict is resolved."));
+    if (values.length === 0) return [notice("idle", "This key has no value. It was never written, was deleted or has expired.")];
+    if (values.length === 1) return [saved, valueCard("Value", values[0], null)];
+    const cards = values.map((value, index) => {
+      const number = index + 1;
+      const keep = h("button", { "aria-label": `Keep sibling ${number}`, onclick: () => this.choose({ value, number }) }, "Keep this value");
+      const edit = h("button", { "aria-label": `Edit sibling ${number}`, onclick: () => this.choose({ value, number, draft: toDraft(value) }) }, "Edit…");
+      return valueCard(`Sibling ${number}`, value, mayWrite && [keep, edit]);
+    });
+    const way = mayWrite ? "Keep one of them, or edit one to merge them." : "You may not write to this bucket, so you cannot resolve this.";
+    return [
+      saved || notice("warn", h("strong", {}, `${values.length} concurrent writes. `), `None of the writers had seen the others' values, so all are kept. ${way}`),
+      h("div.siblings", {}, cards),
+      this.resolution && this.resolver(this.resolution, values.length),
+    ];
+  }
+
+  /** @param {Cluster} cluster */
+  draw(cluster) {
+    const { reading } = this;
+    const siblings = reading?.values?.length ?? 0;
+    const onclick = () => {
+      this.wasSaved = false;
+      this.load();
+    };
+    const refresh = reading && h("span.aside", {}, `Read ${duration(Date.now() - reading.at)} ago`, h("button", { disabled: !!this.resolution, onclick }, "Refresh"));
+    return [
+      h("div", {}, breadcrumbs(this.bucket), h("div.heading", {}, h("h1.data.mono", {}, printable(this.key)), siblings > 1 && badge("warn", "Conflict"), refresh)),
+      h("div.stack", { id: "values" }, reading ? this.values(reading) : h("p.muted", {}, "Loading…")),
+      reading?.owners && h("div.columns.sidebar", {}, replicas(cluster, reading.owners), position(cluster, reading.owners)),
+    ];
+  }
+}

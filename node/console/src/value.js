@@ -1,0 +1,108 @@
+// Showing and editing a value as what it is: text, JSON, a hash, a set or binary.
+
+/** @import { Bytes, Part, Sibling } from "./schema.js" */
+import { h, table } from "./dom.js";
+import { asText, count, fromBase64, hex, plural, printable, size, utf8 } from "./format.js";
+
+const PARTS = "application/vnd.kvasir.parts+json";
+/** More would make the page slow; the whole value can be downloaded. */
+const SHOWN = { characters: 32_768, bytes: 2_048, parts: 200, partCharacters: 1_000 };
+const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[{[]\s*[}\]]|[{}[\],:]|[^\s{}[\],:"]+/g;
+
+/**
+ * @typedef {object} Value
+ * @property {Sibling} sibling
+ * @property {Bytes} bytes
+ * @property {string | null} text null if it is binary
+ * @property {string} kind
+ * @property {() => HTMLElement} draw
+ * @property {string} [omitted] what `draw` leaves out
+ */
+
+/** Indents without parsing, which would round large numbers and drop repeated names. @param {string} json */
+function indent(json) {
+  let [depth, out] = [0, ""];
+  const line = () => `\n${"  ".repeat(depth)}`;
+  for (const [token] of json.matchAll(JSON_TOKEN)) {
+    const [opens, closes] = [token === "{" || token === "[", token === "}" || token === "]"];
+    depth += Number(opens) - Number(closes);
+    out += closes ? line() + token : opens || token === "," ? token + line() : token === ":" ? ": " : token;
+    if (out.length > SHOWN.characters) break;
+  }
+  return out;
+}
+
+/** @param {Bytes} bytes */
+function hexDump(bytes) {
+  const lines = [];
+  for (let at = 0; at < Math.min(bytes.length, SHOWN.bytes); at += 8) {
+    const row = [...bytes.subarray(at, at + 8)];
+    const ascii = row.map((byte) => (byte < 32 || byte > 126 ? "." : String.fromCharCode(byte))).join("");
+    lines.push(`${at.toString(16).padStart(4, "0")}  ${row.map(hex).join(" ").padEnd(23)}  ${ascii}`);
+  }
+  return lines.join("\n");
+}
+
+/** @param {string} text */
+function parse(text) {
+  try {
+    return JSON.parse(text);
+  } catch {
+    return undefined;
+  }
+}
+
+/** @param {{ type: string, value: Part[] | Part[][] | Record<string, Part> }} collection */
+function parts({ type, value }) {
+  const all = (Array.isArray(value) ? value : Object.entries(value)).map((row) => [row].flat());
+  const cell = (/** @type {Part} */ part) => {
+    const text = printable(typeof part === "string" ? utf8(part) : fromBase64(part.base64));
+    return text.length > SHOWN.partCharacters ? `${text.slice(0, SHOWN.partCharacters)}…` : text;
+  };
+  const rows = all.slice(0, SHOWN.parts).map((row) => row.map(cell));
+  const [kind, noun, columns] = type === "hash" ? ["Hash", "field", ["Field.mono.data", "Value.mono.data.fill"]] : ["Set", "member", ["Member.mono.data"]];
+  const omitted = all.length > rows.length ? `${count(all.length - rows.length)} more ${noun}s` : undefined;
+  return { kind: `${kind} of ${plural(all.length, noun)}`, draw: () => table(kind, columns, rows), omitted };
+}
+
+/** @param {Sibling} sibling @returns {Value} */
+export function readValue(sibling) {
+  const bytes = fromBase64(sibling.value_b64);
+  const decoded = asText(bytes);
+  const text = decoded === null || /[^\P{Cc}\t\n\r]/u.test(decoded) ? null : decoded;
+  const block = (/** @type {string} */ shown) => () => h("pre.data", { tabindex: 0 }, shown);
+  if (sibling.content_type === PARTS && decoded !== null) return { sibling, bytes, text, ...parts(JSON.parse(decoded)) };
+  if (text === null) {
+    const omitted = bytes.length > SHOWN.bytes ? `${size(bytes.length - SHOWN.bytes)} more` : undefined;
+    return { sibling, bytes, text, kind: "Binary", draw: block(hexDump(bytes)), omitted };
+  }
+  const isJson = /^\s*[{[]/.test(text) && parse(text) !== undefined;
+  const shown = isJson ? indent(text) : text;
+  const omitted = shown.length > SHOWN.characters ? "The rest is" : undefined;
+  return { sibling, bytes, text, kind: isJson ? "JSON" : text ? "Text" : "Empty", draw: block(shown.slice(0, SHOWN.characters)), omitted };
+}
+
+/** A text area turns every line break into `\n`, so a value with `\r` is edited as bytes. @param {Value} value */
+export const isEditedAsHex = ({ text }) => text === null || text.includes("\r");
+
+/** @param {Value} value */
+export const toDraft = (value) => (isEditedAsHex(value) ? Array.from(value.bytes, hex).join(" ") : (value.text ?? ""));
+
+/** The edited value, or why it is invalid. @type {(value: Value, draft: string) => Bytes | string} */
+export function fromDraft(value, draft) {
+  if (!isEditedAsHex(value)) {
+    const mustBeJson = /[/+]json\b/.test(value.sibling.content_type ?? "") && value.kind === "JSON";
+    return mustBeJson && parse(draft) === undefined ? "This is not valid JSON, which the value's content type promises." : utf8(draft);
+  }
+  const digits = draft.replace(/\s/g, "");
+  if (digits.length % 2 || /[^0-9a-f]/i.test(digits)) return "Write each byte as two hexadecimal digits.";
+  return Uint8Array.from(digits.match(/../g) ?? [], (pair) => parseInt(pair, 16));
+}
+
+/** @param {Value} value */
+export function download({ bytes }) {
+  // Never the stored content type: opened as HTML, the value would be a page of the console's origin.
+  const href = URL.createObjectURL(new Blob([bytes], { type: "application/octet-stream" }));
+  h("a", { href, download: "value.bin" }).click();
+  setTimeout(() => URL.revokeObjectURL(href), 10_000);
+}

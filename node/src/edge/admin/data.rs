@@ -1,0 +1,33 @@
+//! The routes under `/v1/data`: a part of the client API, passed to a worker.
+//!
+//! Values travel only inside JSON, in batches. No stored bytes are ever a response of their own, so
+//! a browser cannot run them as a page or script of the console's origin.
+
+use bytes::Bytes;
+use hyper::Request;
+use hyper::header::AUTHORIZATION;
+use hyper::http::request::Parts;
+use kvasir_core::admin_api::problem::code;
+use kvasir_core::admin_api::{Answered, Problem};
+
+use crate::edge::http::gateway::GatewayError;
+
+/// The request as the client API knows it. Other headers would select streams or bypass restore locks.
+pub(super) fn client_request(head: &Parts, body: Bytes) -> Answered<Request<Bytes>> {
+    let target = head.uri.path_and_query().map_or("", |target| target.as_str());
+    let mut request =
+        Request::builder().method(&head.method).uri(target.replacen("/v1/data/", "/v1/", 1));
+    if let Some(token) = head.headers.get(AUTHORIZATION) {
+        request = request.header(AUTHORIZATION, token);
+    }
+    request.body(body).map_err(|error| Box::new(Problem::new(code::BAD_PATH, error.to_string())))
+}
+
+pub(super) fn problem(error: GatewayError) -> Box<Problem> {
+    let (code, hint) = match error {
+        GatewayError::Busy => (code::UNAVAILABLE, "try again, or use the client port"),
+        GatewayError::Stopping => (code::UNAVAILABLE, "use another node"),
+        GatewayError::TooLarge => (code::BODY_TOO_LARGE, "use the client port"),
+    };
+    Box::new(Problem::new(code, error.to_string()).hint(hint))
+}
