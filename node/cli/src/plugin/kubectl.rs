@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::path::PathBuf;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{Child, Command, ExitCode, Stdio};
 
 use serde_json::Value;
 
@@ -53,7 +53,8 @@ impl Kubectl {
         let mut command = Command::new(&self.program);
         command.args(&self.place);
         // The deadline becomes part of the query, and the API server hands that of a raw call on to the node.
-        if !words.contains(&"--raw") {
+        // A forwarded port stays open for as long as the user wants.
+        if !words.contains(&"--raw") && words[0] != "port-forward" {
             command.arg(DEADLINE);
         }
         command.args(words);
@@ -92,6 +93,19 @@ impl Kubectl {
         let status = self.command(words).status().map_err(|error| self.absent(&error))?;
         let code = status.code().and_then(|code| u8::try_from(code).ok());
         Ok(code.unwrap_or(Exit::Error.code()).into())
+    }
+
+    /// Starts it with its standard output in a pipe.
+    ///
+    /// # Errors
+    /// It is not there.
+    pub fn start(&self, words: &[&str]) -> Result<Child, Failure> {
+        self.command(words).stdout(Stdio::piped()).spawn().map_err(|error| self.absent(&error))
+    }
+
+    /// The options that select cluster and namespace, each after a space, for a command that the user is to type.
+    pub fn options(&self) -> String {
+        self.place.iter().map(|word| format!(" {}", word.display())).collect()
     }
 
     fn absent(&self, error: &std::io::Error) -> Failure {

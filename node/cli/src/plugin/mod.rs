@@ -7,6 +7,7 @@ mod kubectl;
 mod report;
 #[cfg(test)]
 mod tests;
+mod ui;
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -33,6 +34,7 @@ const CALLED: &str = "kubectl-kvasir";
   kubectl kvasir status demo
   kubectl kvasir status demo -n shop -o json
   kubectl kvasir where demo default cart/42
+  kubectl kvasir ui demo
   kubectl kvasir report demo"
 )]
 pub struct Plugin {
@@ -74,6 +76,8 @@ enum Word {
         #[command(flatten)]
         how: How,
     },
+    /// Forward a local port to the web console
+    Ui(ui::Ui),
     /// Restart the nodes one at a time while the ring is healthy
     Restart(Named),
     /// Stop all nodes and keep their volumes
@@ -132,6 +136,7 @@ impl Word {
             Self::Where { name, bucket, key, how } => {
                 ask(kubectl, name, ("where", &[bucket, key]), how)
             }
+            Self::Ui(ui) => ui.run(kubectl, &best_pod(kubectl, &ui.name)?),
             Self::Restart(Named { name }) => restart(kubectl, name),
             Self::Hibernate(Named { name }) => hibernate(kubectl, name, true),
             Self::Wake(Named { name }) => hibernate(kubectl, name, false),
@@ -147,18 +152,21 @@ fn ask(
     (command, about): (&str, &[&str]),
     how: &How,
 ) -> Result<ExitCode, Failure> {
-    let pods = kubectl.pods(name)?;
-    let running = pods.iter().filter(|pod| pod.runs);
-    let Some(pod) = running.max_by_key(|pod| pod.is_ready) else {
-        return Err(nobody_runs(kubectl, name));
-    };
-    let mut words = vec!["exec", &pod.name, "--container=kvasir", "--", "/kvasir", command];
+    let pod = best_pod(kubectl, name)?;
+    let mut words = vec!["exec", &pod, "--container=kvasir", "--", "/kvasir", command];
     words.extend(how.output.iter().flat_map(|format| ["--output", format]));
     words.extend(how.more.iter().map(String::as_str));
     // A key may look like an option.
     words.push("--");
     words.extend(about);
     kubectl.hand_over(&words)
+}
+
+/// A pod whose node runs, and is ready if any is.
+fn best_pod(kubectl: &Kubectl, name: &str) -> Result<String, Failure> {
+    let running = kubectl.pods(name)?.into_iter().filter(|pod| pod.runs);
+    let pod = running.max_by_key(|pod| pod.is_ready);
+    pod.map(|pod| pod.name).ok_or_else(|| nobody_runs(kubectl, name))
 }
 
 /// Why there is no node to ask.

@@ -22,6 +22,8 @@ for word; do
     version) exec echo '{}' ;;
     nodes) echo 'Error from server (Forbidden): not for you' >&2; exit 1 ;;
     exec) exit 3 ;;
+    1:9098) exit 1 ;;
+    2:9098) echo 'Forwarding from 127.0.0.1:2 -> 9098'; exit 1 ;;
   esac
 done
 echo said
@@ -91,6 +93,20 @@ fn a_node_that_is_ready_is_asked() {
     assert_eq!(code, ExitCode::from(3), "as the command in the node ended");
     let exec = "exec demo-a-1 --container=kvasir -- /kvasir where --output json -- b -k";
     assert_eq!(fake.asked()[1], exec);
+}
+
+#[test]
+fn the_console_is_forwarded_from_a_ready_node_to_loopback_only() {
+    let pods = json!({"items": [pod("demo-a-0", "True"), pod("demo-a-1", "False")]});
+    let fake = Fake::new(&[("pods", pods)]);
+    assert_eq!(fake.run(&["ui", "demo"]).unwrap(), ExitCode::SUCCESS);
+    fake.run(&["ui", "demo", "--port", "0"]).unwrap();
+    let forward = "--namespace shop port-forward --address=127.0.0.1 pod/demo-a-0";
+    assert_eq!(fake.asked()[1], format!("{forward} 9098:9098"));
+    assert_eq!(fake.asked()[3], format!("{forward} :9098"));
+    let failure = |port| fake.run(&["ui", "demo", "--port", port]).unwrap_err().to_string();
+    assert!(failure("1").contains("kubectl kvasir ui demo --port 0"));
+    assert!(failure("2").contains("the connection to demo-a-0 was lost"));
 }
 
 #[test]
