@@ -1,0 +1,82 @@
+// node tests/screenshots.js FOLDER: pictures of every view, healthy and degraded, wide and narrow, light and dark.
+
+import { mkdirSync } from "node:fs";
+import { setTimeout as sleep } from "node:timers/promises";
+import { keyView, openPage, press, shows, startBrowser, startCluster } from "./harness.js";
+import { mockLargeCluster } from "./large-cluster.js";
+
+const LOOKS = {
+  "wide-light": { viewport: { width: 1280, height: 800 }, colorScheme: "light" },
+  "wide-dark": { viewport: { width: 1280, height: 800 }, colorScheme: "dark" },
+  "narrow-light": { viewport: { width: 390, height: 800 }, colorScheme: "light" },
+};
+const folder = process.argv[2];
+mkdirSync(folder, { recursive: true });
+const [browser, cluster] = [await startBrowser(), await startCluster(["moves.rate=16KiB"], ["--zones", "3"])];
+
+async function shoot(name, view, ready, { before, after } = {}) {
+  for (const [look, options] of Object.entries(LOOKS)) {
+    const page = await openPage(browser, cluster.url, options);
+    await before?.(page);
+    await page.show(view);
+    await shows(page, "main", ready);
+    await after?.(page);
+    await page.screenshot({ path: `${folder}/${name}-${look}.png`, fullPage: true });
+    page.problems.forEach((problem) => console.log(name, problem));
+    await page.context().close();
+  }
+}
+
+async function fill() {
+  const cart = (...items) => ({ bucket: "carts", key: "cart/42", content_type: "application/json", ttl: "2d", value: JSON.stringify({ user: "ada", items }) });
+  await fetch(`${cluster.http(0)}/v1/buckets/redis-0`, { method: "PUT", body: '{"mode": "redis"}' });
+  await fetch(`${cluster.http(0)}/v1/buckets/sessions`, { method: "PUT", body: '{"mode": "lastWriteWins", "ttl": 1800}' });
+  await cluster.put(Array.from({ length: 900 }, (_, number) => ({ bucket: "sessions", key: `session/${number}`, value: "v".repeat(number * 2) })));
+  await cluster.put([cart("milk"), { bucket: "carts", key: "cart/7", value: "tea" }]);
+  await cluster.put([cart("bread", "eggs")]);
+  const hash = JSON.stringify({ type: "hash", value: { name: "Ada Lovelace", plan: "team", visits: "1815", avatar: { base64: "/9j/4A==" } } });
+  await cluster.put([
+    { bucket: "redis-0", key: "user:1", value: hash, content_type: "application/vnd.kvasir.parts+json" },
+    { key: "logo.png", value_b64: "iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAYAAAAfFcSJAAAADUlEQVR42mP8z8BQDwAEhQGAhKmMIQ==", content_type: "image/png" },
+  ]);
+}
+
+let isLoading = true;
+async function load() {
+  for (let number = 0; isLoading; number++) {
+    const url = `${cluster.http(number % 2)}/v1/kv/sessions/session/${number % 900}`;
+    await (await fetch(url, number % 5 ? {} : { method: "PUT", body: "v".repeat(900) })).text();
+    await sleep(8 + 4 * Math.sin(Date.now() / 9000));
+  }
+}
+
+try {
+  await fill();
+  const loading = load();
+  await shoot("ring", "ring", "Owners");
+  await shoot("buckets", "buckets", "sessions");
+  await shoot("keys", "bucket?bucket=carts", "end of the list");
+  await shoot("conflict", keyView("carts", "cart/42"), "Sibling 2", { after: (page) => press(page, "Edit sibling 1") });
+  await shoot("hash", keyView("redis-0", "user:1"), "Position");
+  await shoot("sign-in", "sign-in", "Token");
+  for (const [name, isDegraded] of [["large", false], ["large-degraded", true]]) {
+    const before = (page) => mockLargeCluster(page, isDegraded);
+    await shoot(`${name}-overview`, "", "Nodes", { before });
+    await shoot(`${name}-ring`, "ring", "Owners", { before });
+  }
+  const lastMinute = (page) => press(page, "1 min").then(() => shows(page, ".x", /1\smin ago/));
+  await shoot("overview", "", "Nodes", { after: lastMinute });
+  await cluster.type("kill 2", /was killed/);
+  await shoot("degraded-overview", "", "Bring back", { after: lastMinute });
+  await shoot("degraded-ring", "ring", "Waiting", { after: (page) => press(page, "Next affected") });
+  await shoot("degraded-binary", keyView("default", "logo.png"), "Position");
+  isLoading = false;
+  await loading;
+  await cluster.type("start 2", /is ready/);
+  await cluster.type("add", /partition replicas/);
+  await shoot("join-ring", "ring", /Running[1-9]/);
+  const disconnect = (page) => page.context().setOffline(true).then(() => shows(page, "h1", "not responding"));
+  await shoot("silent", "", "Nodes", { after: disconnect });
+} finally {
+  await Promise.all([browser.close(), cluster.stop()]);
+}
