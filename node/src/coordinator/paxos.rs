@@ -141,7 +141,7 @@ impl Batch<'_> {
             self.outcomes.len() - 1
         });
         let proposal = draft.propose();
-        vote::accept(worker, plan, proposal.open().encode().into(), deadline).await?;
+        vote::accept(worker, plan, (proposal.open().encode().into(), &promised), deadline).await?;
         let acks = self.commit(plan, &proposal.committed()).await.map_err(Stop::Failed)?;
         Ok(acknowledged(self.outcomes.swap_remove(attempt), &acks))
     }

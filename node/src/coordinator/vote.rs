@@ -11,11 +11,15 @@ use tokio::time::Instant;
 
 use super::inbox::{Inbox, Responder, Response};
 use super::outbox::{Envelope, Message};
+use super::placement::Nodes;
 use super::plan::{Options, Plan};
 use super::quorum::{Event, Quorum, Stop};
 use super::request::Durability;
 use super::worker::Worker;
 use crate::peer::{Operation, Refusal, Reply};
+
+/// After this long an accept goes to all owners.
+const ASK_ALL: Duration = Duration::from_millis(20);
 
 #[derive(Clone)]
 enum Vote {
@@ -45,49 +49,57 @@ pub(super) struct Votes {
     inbox: Inbox<Bytes>,
 }
 
-/// Has a majority promise the ballot.
+/// Has a majority promise the ballot. All owners are asked, since a round that changes nothing ends here if all agree.
 pub(super) async fn prepare(
     worker: &Worker,
     plan: &Rc<Plan>,
     ballot: Ballot,
     deadline: Instant,
 ) -> Result<Votes, Lost> {
-    let tally = plan.read_tally(Level::Quorum)?;
-    collect(worker, plan, Vote::Prepare(ballot), tally, deadline).await
+    let (tally, vote) = (plan.read_tally(Level::Quorum)?, Vote::Prepare(ballot));
+    let quorum = Quorum::broadcast(&worker.views, plan, tally, &options(deadline), Instant::now());
+    let inbox = Inbox::new(deadline);
+    plan.readers().for_each(|owner| vote.send(worker, plan, owner.node, &inbox));
+    collect(worker, plan, (&vote, quorum), inbox).await
 }
 
-/// Has a majority accept an encoded open proposal.
+/// Has a majority accept an encoded open proposal. Those who `promised` first are asked; the others need only the commit,
+/// which saves them a write and a sync.
 pub(super) async fn accept(
     worker: &Worker,
     plan: &Rc<Plan>,
-    proposal: Bytes,
+    (proposal, promised): (Bytes, &Votes),
     deadline: Instant,
 ) -> Result<(), Lost> {
-    let tally = plan.write_tally(Level::Quorum)?;
-    collect(worker, plan, Vote::Accept(proposal), tally, deadline).await.map(drop)
+    let mut owners = Nodes::from_iter(plan.owners.iter().map(|owner| owner.node));
+    owners.sort_by_key(|node| !promised.tally.has_acked(*node));
+    let (tally, candidates) =
+        (plan.write_tally(Level::Quorum)?, (owners, Instant::now() + ASK_ALL));
+    let quorum = Quorum::select(&worker.views, plan, tally, &options(deadline), candidates);
+    let inbox = Inbox::new(deadline);
+    inbox.responder().alert();
+    collect(worker, plan, (&Vote::Accept(proposal), quorum), inbox).await.map(drop)
+}
+
+fn options(deadline: Instant) -> Options {
+    Options { level: Level::Quorum, sloppy: false, durability: Durability::Group, deadline }
 }
 
 async fn collect(
     worker: &Worker,
     plan: &Rc<Plan>,
-    vote: Vote,
-    tally: Tally,
-    deadline: Instant,
+    (vote, mut quorum): (&Vote, Quorum<'_>),
+    inbox: Inbox<Bytes>,
 ) -> Result<Votes, Lost> {
-    let options =
-        Options { level: Level::Quorum, sloppy: false, durability: Durability::Group, deadline };
-    let mut quorum = Quorum::broadcast(&worker.views, plan, tally, &options, Instant::now());
-    let (inbox, mut sets) = (Inbox::new(deadline), Vec::new());
-    for owner in plan.owners.iter().filter(|owner| owner.reads || matches!(vote, Vote::Accept(_))) {
-        match owner.node == plan.view.me {
-            true => vote.clone().cast_locally(worker, plan, inbox.responder()),
-            false => worker.send(plan, owner.node, vote.clone(), inbox.responder()),
-        }
-    }
+    let mut sets = Vec::new();
     while !quorum.is_reached() {
-        if let Event::Response(node, set) = quorum.next(&inbox).await? {
-            quorum.tally.ack(node)?;
-            sets.push(set);
+        match quorum.next(&inbox).await? {
+            Event::Response(node, set) => {
+                quorum.tally.ack(node)?;
+                sets.push(set);
+            }
+            Event::Ask(node) => vote.send(worker, plan, node, &inbox),
+            _ => {}
         }
         // The others may suffice, but one of them may be silent.
         if quorum.failures.nodes.iter().any(|(_, why)| matches!(why, Refusal::Preempted { .. })) {
@@ -114,6 +126,13 @@ impl Votes {
 }
 
 impl Vote {
+    fn send(&self, worker: &Worker, plan: &Rc<Plan>, node: NodeId, inbox: &Inbox<Bytes>) {
+        match node == plan.view.me {
+            true => self.clone().cast_locally(worker, plan, inbox.responder()),
+            false => worker.send(plan, node, self.clone(), inbox.responder()),
+        }
+    }
+
     fn cast_locally(self, worker: &Worker, plan: &Rc<Plan>, responder: Responder<Bytes>) {
         let (me, serial, plan) = (plan.view.me, worker.serial.clone(), plan.clone());
         let pass = worker.views.peek(|view| view.may_vote());
