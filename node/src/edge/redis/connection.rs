@@ -238,17 +238,19 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
         let lacks_memory = self.session.subscriber.is_some() && !self.port.gate.has_room_to_tell();
         let mut pause = lacks_memory.then(|| Box::pin(sleep(MEMORY_PAUSE)));
         let pushes = self.may_push();
-        let moved =
-            poll_fn(|cx| match self.session.subscriber.as_ref().map(|one| one.poll(cx, pushes)) {
-                Some(Poll::Ready(true)) => Poll::Ready(Ok(())),
-                Some(Poll::Ready(false)) => {
-                    Poll::Ready(Err("the subscriber fell behind (redis.subscriber_max_bytes)"))
-                }
-                _ if pause.as_mut().is_some_and(|pause| pause.as_mut().poll(cx).is_ready()) => {
-                    Poll::Ready(Ok(()))
-                }
-                _ => self.poll_move(cx, reads).map_err(|_| DISCONNECTED),
-            });
+        let moved = poll_fn(|cx| {
+            let message = self.session.subscriber.as_ref().map(|one| one.poll(cx, pushes));
+            if message == Some(Poll::Ready(false)) {
+                return Poll::Ready(Err("the subscriber fell behind (redis.subscriber_max_bytes)"));
+            }
+            // Before any message, since a read is what closes a connection that TLS settings no longer allow.
+            let moved = self.poll_move(cx, reads).map_err(|_| DISCONNECTED)?.is_ready();
+            let paused = pause.as_mut().is_some_and(|pause| pause.as_mut().poll(cx).is_ready());
+            match moved || paused || message == Some(Poll::Ready(true)) {
+                true => Poll::Ready(Ok(())),
+                false => Poll::Pending,
+            }
+        });
         let moved = match deadline {
             Some(deadline) => timeout_at(deadline, moved).await,
             None => Ok(moved.await),
