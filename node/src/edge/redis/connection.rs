@@ -211,7 +211,7 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
             // The other half is for requests that can be served.
             let fits = self.held.is_some() && budget.left() >= budget.total() / 2;
             self.input.reserve(READ_BYTES);
-            return fits && bytes < self.limits.pipeline_max_bytes;
+            return bytes < READ_BYTES || (fits && bytes < self.limits.pipeline_max_bytes);
         }
         if claimed > READ_BYTES && !matches!(self.mode, Mode::Closing) {
             self.held = budget.take(claimed);
