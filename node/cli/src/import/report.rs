@@ -13,7 +13,7 @@ pub struct Report {
     pub stored: u64,
     /// Pairs that an earlier run had acknowledged.
     pub resumed: u64,
-    /// Values that were skipped because their life is over.
+    /// Values that were skipped because they have expired.
     pub expired: u64,
     /// Pairs that were skipped because their key comes again further down.
     pub repeated: u64,

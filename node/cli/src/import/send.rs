@@ -23,7 +23,7 @@ pub const SAVE_EVERY: u32 = 4;
 /// A pair that was acknowledged.
 pub struct Stored {
     pub retries: u32,
-    /// Values that were left out because their life is over.
+    /// Values that were left out because they have expired.
     pub expired: u64,
     pub said: Acknowledged,
 }
@@ -116,7 +116,7 @@ impl Sender {
     }
 }
 
-/// The request that stores a value; none if its life is over. There is a query in `target`.
+/// The request that stores a value; none if it has expired. `target` already has a query.
 pub fn put(target: &str, headers: &[(&'static str, String)], value: One) -> Option<Ask> {
     let mut target = target.to_owned();
     if let Some(expires_ms) = value.expires_ms {
