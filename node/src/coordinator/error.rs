@@ -244,6 +244,18 @@ impl RequestError {
         }
     }
 
+    /// What a failure means for an atomic operation that only reads: it stored nothing.
+    #[must_use]
+    pub(super) fn of_read(self) -> Self {
+        match self {
+            Self::NoMajority { acks, required, .. } => {
+                Self::NoMajority { acks, required, may_be_stored: false }
+            }
+            Self::DiskFailed { reason, .. } => Self::DiskFailed { reason, may_be_stored: false },
+            other => other.of_atomic(false),
+        }
+    }
+
     /// The one cause that all owners that failed have in common, where a client can act on it better than on a
     /// number of missing acknowledgements. Overload is told only where nothing was applied anywhere, since its
     /// answer promises that.

@@ -4,16 +4,17 @@
 //! other. The request itself stays with its coordinator. So when the preferred owner does not respond, nothing is in doubt:
 //! the coordinator asks the next owner, and at last itself.
 
+use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
 
 use kvasir_core::id::NodeId;
 use kvasir_storage::TableKey;
 use smallvec::SmallVec;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::inbox::{Inbox, Response};
-use super::lease_table::WAIT;
+use super::lease_table::{HOLD_MAX, WAIT};
 use super::metrics::Metrics;
 use super::outbox::{Envelope, Message};
 use super::placement::{Nodes, Owner};
@@ -31,6 +32,19 @@ pub(super) struct Lease {
 impl Lease {
     pub fn release(self, worker: &Worker, plan: &Rc<Plan>) {
         worker.release(plan, self.grantor, self.holder);
+    }
+
+    /// Keeps the lease from expiring, until the future is dropped.
+    pub async fn renew(&self, worker: &Worker, plan: &Rc<Plan>) -> Infallible {
+        let (kind, me) = (Kind::Merging, self.holder);
+        loop {
+            sleep(HOLD_MAX / 4).await;
+            let until = Instant::now() + HOLD_MAX;
+            let renewal = LeaseOperation::Acquire { asker: me, wait: false, gone: None };
+            Asker { worker, plan, kind, me, until, deadline: until }
+                .ask(self.grantor, renewal)
+                .await;
+        }
     }
 }
 
@@ -97,7 +111,7 @@ impl Asker<'_> {
     async fn acquire_from(&self, grantor: NodeId) -> bool {
         let (mut wait, mut gone) = (false, None);
         while Instant::now() < self.until {
-            let Some(holder) =
+            let Some(Some(holder)) =
                 self.ask(grantor, LeaseOperation::Acquire { asker: self.me, wait, gone }).await
             else {
                 break;
@@ -107,19 +121,24 @@ impl Asker<'_> {
             }
             if !wait {
                 Metrics::count(&self.worker.metrics.lease_waits);
-            } else if self.ask(holder.node, LeaseOperation::Probe(holder)).await.is_none() {
-                gone = Some(holder);
+            } else {
+                let probed = self.ask(holder.node, LeaseOperation::Probe(holder)).await;
+                if probed.is_none() {
+                    // A silent holder may still be writing.
+                    Metrics::count(&self.worker.metrics.lease_fallbacks);
+                }
+                gone = probed.flatten().is_none().then_some(holder);
             }
             wait = true;
         }
         false
     }
 
-    /// The holder that a node names; none if it names nobody or does not respond in time.
-    async fn ask(&self, node: NodeId, operation: LeaseOperation) -> Option<LeaseHolder> {
+    /// The holder that a node names, if any; none if the node does not respond in time.
+    async fn ask(&self, node: NodeId, operation: LeaseOperation) -> Option<Option<LeaseHolder>> {
         let Self { worker, plan, .. } = *self;
         if node == self.me.node {
-            return worker.serve_lease(&plan.key, operation).await;
+            return Some(worker.serve_lease(&plan.key, operation).await);
         }
         let due = Instant::now() + if operation.waits() { WAIT } else { Duration::ZERO };
         let until = worker.latencies.silent_since(node).unwrap_or(due) + self.kind.patience();
@@ -129,7 +148,7 @@ impl Asker<'_> {
         let inbox = Inbox::new(self.deadline);
         worker.send(plan, node, operation, inbox.responder());
         match inbox.next(until.min(self.until + WAIT)).await {
-            Some((_, Response::Done(holder))) => holder.ok().flatten(),
+            Some((_, Response::Done(holder))) => holder.ok(),
             _ => {
                 worker.latencies.record_silence(node, due);
                 None
@@ -145,13 +164,13 @@ impl Worker {
         key: &TableKey,
         operation: LeaseOperation,
     ) -> Option<LeaseHolder> {
-        let table = &self.serial.leases;
+        let (table, expired) = (&self.serial.leases, &self.metrics.lease_fallbacks);
         match operation {
             LeaseOperation::Acquire { asker, wait: false, gone } => {
-                Some(table.try_acquire(key.hash(), asker, gone))
+                Some(table.try_acquire(key.hash(), (asker, gone), expired))
             }
             LeaseOperation::Acquire { asker, gone, .. } => {
-                Some(Box::pin(table.acquire(key.hash(), asker, gone)).await)
+                Some(Box::pin(table.acquire(key.hash(), (asker, gone), expired)).await)
             }
             LeaseOperation::Release(holder) => {
                 table.release(key.hash(), holder);

@@ -4,6 +4,7 @@
 //! memory and may be broken.
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -14,15 +15,15 @@ use crate::peer::LeaseHolder;
 
 /// After this long in the queue, a waiter is told who holds the lease, so that it can find out whether that node is alive.
 pub(super) const WAIT: Duration = Duration::from_millis(40);
-/// A holder that is stuck, as in a minority, keeps the others waiting no longer.
-const HOLD_MAX: Duration = Duration::from_secs(1);
+/// A holder that is stuck, as in a minority, keeps the others waiting no longer, unless it renews.
+pub(super) const HOLD_MAX: Duration = Duration::from_secs(1);
 /// Leases at which those that were never released are dropped. If all are in use, further ones are granted unrecorded.
 const LEASES_MAX: usize = 1 << 16;
 
 struct Lease {
     holder: LeaseHolder,
     since: Instant,
-    /// At most two for each owner: those of its two queues.
+    /// At most two for each member: those of its two queues.
     waiting: VecDeque<(LeaseHolder, oneshot::Sender<()>)>,
 }
 
@@ -48,18 +49,26 @@ impl LeaseTable {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Grants the lease if it is free, or held by `gone`. Returns who holds it then.
+    /// Grants the lease if it is free, has expired or is held by `gone`, and renews it for its
+    /// holder. Returns who holds it then. `expired` counts the leases that were held too long.
     pub fn try_acquire(
         &self,
         key: u64,
-        asker: LeaseHolder,
-        gone: Option<LeaseHolder>,
+        (asker, gone): (LeaseHolder, Option<LeaseHolder>),
+        expired: &AtomicU64,
     ) -> LeaseHolder {
         let (mut leases, now) = (self.lock(), Instant::now());
-        if let Some(lease) = leases.get_mut(&key)
-            && ((Some(lease.holder) != gone && now < lease.since + HOLD_MAX) || lease.pass_on())
-        {
-            return lease.holder;
+        if let Some(lease) = leases.get_mut(&key) {
+            if lease.holder == asker {
+                lease.since = now;
+            }
+            let (is_gone, is_over) = (Some(lease.holder) == gone, now >= lease.since + HOLD_MAX);
+            if is_over && !is_gone {
+                expired.fetch_add(1, Relaxed);
+            }
+            if !(is_gone || is_over) || lease.pass_on() {
+                return lease.holder;
+            }
         }
         if leases.len() >= LEASES_MAX {
             leases.retain(|_, lease| now < lease.since + HOLD_MAX);
@@ -74,10 +83,10 @@ impl LeaseTable {
     pub async fn acquire(
         &self,
         key: u64,
-        asker: LeaseHolder,
-        gone: Option<LeaseHolder>,
+        (asker, gone): (LeaseHolder, Option<LeaseHolder>),
+        expired: &AtomicU64,
     ) -> LeaseHolder {
-        if self.try_acquire(key, asker, gone) == asker {
+        if self.try_acquire(key, (asker, gone), expired) == asker {
             return asker;
         }
         let (sender, granted) = oneshot::channel();
@@ -91,7 +100,7 @@ impl LeaseTable {
         }
         match timeout(WAIT, granted).await {
             Ok(Ok(())) => asker,
-            _ => self.try_acquire(key, asker, None),
+            _ => self.try_acquire(key, (asker, None), expired),
         }
     }
 
@@ -118,15 +127,21 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn waiters_are_served_in_order_and_told_who_holds_the_lease() {
         let (table, [a, b, c]) = (LeaseTable::default(), [1, 2, 3].map(holder));
-        assert_eq!([a, b].map(|asker| table.try_acquire(7, asker, None)), [a, a]);
-        assert_eq!(table.try_acquire(8, b, None), b, "another key");
+        let expired = &AtomicU64::new(0);
+        assert_eq!([a, b].map(|asker| table.try_acquire(7, (asker, None), expired)), [a, a]);
+        assert_eq!(table.try_acquire(8, (b, None), expired), b, "another key");
         let release = async {
             sleep(WAIT / 2).await;
             table.release(7, c);
             table.release(7, a);
         };
         assert_eq!(
-            join3(table.acquire(7, b, None), table.acquire(7, c, None), release).await,
+            join3(
+                table.acquire(7, (b, None), expired),
+                table.acquire(7, (c, None), expired),
+                release
+            )
+            .await,
             (b, b, ())
         );
         table.release(7, b);
@@ -137,10 +152,22 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_holder_that_is_gone_or_stuck_loses_the_lease() {
         let (table, [a, b, c]) = (LeaseTable::default(), [1, 2, 3].map(holder));
-        table.try_acquire(7, a, None);
-        assert_eq!(table.try_acquire(7, b, Some(a)), b);
-        assert_eq!(table.try_acquire(7, c, Some(a)), b, "only the one that was named");
+        let expired = &AtomicU64::new(0);
+        table.try_acquire(7, (a, None), expired);
+        assert_eq!(table.try_acquire(7, (b, Some(a)), expired), b);
+        assert_eq!(table.try_acquire(7, (c, Some(a)), expired), b, "only the one that was named");
         sleep(HOLD_MAX).await;
-        assert_eq!(table.try_acquire(7, c, None), c);
+        assert_eq!(expired.load(Relaxed), 0);
+        assert_eq!(table.try_acquire(7, (c, None), expired), c);
+        assert_eq!(expired.load(Relaxed), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn renewal_keeps_a_lease_beyond_its_time() {
+        let (table, [a, b], expired) = (LeaseTable::default(), [1, 2].map(holder), &0.into());
+        for _ in 0..4 {
+            assert_eq!([a, b].map(|asker| table.try_acquire(7, (asker, None), expired)), [a, a]);
+            sleep(HOLD_MAX / 2).await;
+        }
     }
 }

@@ -5,6 +5,7 @@
 //! | layer | files |
 //! | --- | --- |
 //! | choose the coordinator | `route`, `keys` (several at once), `forward` |
+//! | rename and copy | `transfer` with `exclusive` |
 //! | one batch per key at a time | `serial` with `queue`, `lease` and `lease_table` |
 //! | atomic operations | `paxos`, `vote`, `atomic` |
 //! | turn a request into operations | `put`, `delete`, `update`, `overwrite` |
@@ -27,6 +28,7 @@ pub mod batch;
 mod conditions;
 mod delete;
 pub mod error;
+mod exclusive;
 mod fallback;
 mod fetch;
 mod forward;
@@ -59,6 +61,8 @@ mod script_cache;
 mod serial;
 mod state;
 mod survey;
+mod transfer;
+mod transfer_request;
 mod update;
 mod vote;
 mod watch;
@@ -82,6 +86,7 @@ pub use metrics::Metrics;
 pub use request::*;
 pub use script_cache::ScriptCache;
 pub use survey::survey;
+pub use transfer_request::{TransferError, TransferOutcome, TransferRequest};
 pub use worker::{Serial, Worker};
 
 pub use crate::peer::ScriptRequest;
@@ -134,6 +139,13 @@ impl Coordinator for Worker {
 
     fn keys<'a>(&'a self, request: KeysRequest, tell: Tell<'a>) -> LocalBoxFuture<'a, ()> {
         Box::pin(keys::run(self, request, tell))
+    }
+
+    fn transfer(
+        &self,
+        request: TransferRequest,
+    ) -> LocalBoxFuture<'_, Result<TransferOutcome, TransferError>> {
+        Box::pin(transfer::transfer(self, request))
     }
 
     fn list(&self, request: ListRequest) -> LocalBoxFuture<'_, Result<ListPage, RequestError>> {

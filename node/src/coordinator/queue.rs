@@ -40,6 +40,12 @@ pub(super) struct Job {
 }
 
 impl Job {
+    /// A job, and where its outcome arrives.
+    pub fn new(request: KeyRequest) -> (Self, oneshot::Receiver<Outcome>) {
+        let (reply, outcome) = oneshot::channel();
+        (Self { request, started: Arc::default(), reply }, outcome)
+    }
+
     /// Whether the request may still be run. Its client reads the flag after the deadline, so one of the two sees the other.
     pub fn start(&self) -> bool {
         self.started.store(true, Ordering::SeqCst);
@@ -52,8 +58,35 @@ impl Job {
     }
 }
 
+/// The right to run rounds on a key at this node. The queue waits until it is dropped.
+pub(super) struct Turn {
+    /// Under which its holder takes the key's lease.
+    pub ticket: u64,
+    _ended: oneshot::Sender<()>,
+}
+
+/// An item of a queue.
+pub(super) enum Waiter {
+    Job(Job),
+    Turn(oneshot::Sender<Turn>),
+}
+
+impl Waiter {
+    fn job(&self) -> Option<&Job> {
+        if let Self::Job(job) = self { Some(job) } else { None }
+    }
+}
+
+/// What a queue does next.
+pub(super) enum Next {
+    /// It runs a batch under this ticket, whose first job has this deadline.
+    Batch(u64, Instant),
+    /// It has granted a turn, and waits for this channel to close.
+    Turn(oneshot::Receiver<()>),
+}
+
 struct Queue {
-    waiting: VecDeque<Job>,
+    waiting: VecDeque<Waiter>,
     /// Under which the running batch holds or awaits the key's lease.
     ticket: u64,
 }
@@ -74,49 +107,60 @@ impl Queues {
         self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a job. Returns true if the queue is new: the caller has to drain it.
-    pub(super) fn push(&self, id: QueueId, job: Job) -> Result<bool, RequestError> {
+    /// Adds a waiter. Returns true if the queue is new: the caller has to drain it.
+    pub(super) fn push(&self, id: QueueId, waiter: Waiter) -> Result<bool, RequestError> {
         match self.lock().entry(id) {
             Entry::Occupied(queue) if queue.get().waiting.len() >= WAITING_MAX => {
                 Err(RequestError::Overloaded { retry_after_ms: 100 })
             }
             Entry::Occupied(mut queue) => {
-                queue.get_mut().waiting.push_back(job);
+                queue.get_mut().waiting.push_back(waiter);
                 Ok(false)
             }
             Entry::Vacant(vacant) => {
-                vacant.insert(Queue { waiting: VecDeque::from([job]), ticket: 0 });
+                vacant.insert(Queue { waiting: VecDeque::from([waiter]), ticket: 0 });
                 Ok(true)
             }
         }
     }
 
-    /// Begins the next batch: its ticket, and the deadline of its first job. If none is left, the queue is removed.
-    pub(super) fn begin(&self, id: &QueueId) -> Option<(u64, Instant)> {
+    /// Begins the next batch or turn. If nobody waits, the queue is removed.
+    pub(super) fn begin(&self, id: &QueueId) -> Option<Next> {
         let mut queues = self.lock();
         let queue = queues.get_mut(id)?;
-        while queue.waiting.front().is_some_and(|job| job.reply.is_closed()) {
-            queue.waiting.pop_front();
+        let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
+        queue.ticket = ticket;
+        loop {
+            let first = queue.waiting.front().and_then(Waiter::job);
+            if let Some(job) = first.filter(|job| !job.reply.is_closed()) {
+                return Some(Next::Batch(ticket, job.request.deadline()));
+            }
+            match queue.waiting.pop_front() {
+                Some(Waiter::Job(_abandoned)) => {}
+                Some(Waiter::Turn(grant)) => {
+                    let (_ended, end) = oneshot::channel();
+                    // If the waiter has gone, the turn is dropped here and ends at once.
+                    drop(grant.send(Turn { ticket, _ended }));
+                    return Some(Next::Turn(end));
+                }
+                None => break,
+            }
         }
-        let Some(first) = queue.waiting.front() else {
-            queues.remove(id);
-            return None;
-        };
-        queue.ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
-        Some((queue.ticket, first.request.deadline()))
+        queues.remove(id);
+        None
     }
 
     /// The jobs of that batch. They all ask for the same consistency level.
     pub(super) fn take(&self, id: &QueueId) -> Vec<Job> {
         let mut queues = self.lock();
         let Some(Queue { waiting, .. }) = queues.get_mut(id) else { return Vec::new() };
-        let level = waiting.front().map(|job| job.request.level());
-        let alike = waiting
-            .iter()
-            .take(BATCH_MAX)
-            .take_while(|job| Some(job.request.level()) == level)
-            .count();
-        waiting.drain(..alike).collect()
+        let levels = || waiting.iter().map_while(Waiter::job).map(|job| job.request.level());
+        let first = levels().next();
+        let alike = levels().take(BATCH_MAX).take_while(|level| Some(*level) == first).count();
+        let job = |waiter| if let Waiter::Job(job) = waiter { Some(job) } else { None };
+        let mut jobs = Vec::with_capacity(alike);
+        jobs.extend(waiting.drain(..alike).filter_map(job));
+        jobs
     }
 
     /// Drops a queue whose task has ended early. Its clients learn that from their channels.

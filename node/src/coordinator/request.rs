@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::conditions::{Conditions, Tags};
 use super::error::RequestError;
+use super::transfer_request::{TransferError, TransferOutcome, TransferRequest};
 use crate::peer::ScriptRequest;
 
 /// Most keys of a page.
@@ -445,6 +446,11 @@ pub trait Coordinator {
     }
     /// Runs steps on several keys.
     fn keys<'a>(&'a self, request: KeysRequest, tell: Tell<'a>) -> LocalBoxFuture<'a, ()>;
+    /// Renames or copies a key.
+    fn transfer(
+        &self,
+        request: TransferRequest,
+    ) -> LocalBoxFuture<'_, Result<TransferOutcome, TransferError>>;
     /// Lists a page of keys.
     fn list(&self, request: ListRequest) -> LocalBoxFuture<'_, Result<ListPage, RequestError>>;
     /// Keys and bytes of buckets, from the counters of the members that respond by the deadline.

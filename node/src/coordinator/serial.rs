@@ -1,8 +1,7 @@
 //! Requests that depend on what their key holds: they queue at their coordinator, and run in batches under the key's lease.
 
 use std::rc::Rc;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kvasir_core::ring::Atomic;
@@ -13,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use super::error::RequestError;
 use super::metrics::Metrics;
 use super::plan::Plan;
-use super::queue::{Job, Kind, Outcome, QueueId};
+use super::queue::{Job, Kind, Next, Outcome, QueueId, Turn, Waiter};
 use super::request::{KeyOutcome, KeyRequest};
 use super::worker::Worker;
 use super::{lease, paxos, update};
@@ -52,21 +51,39 @@ pub(super) async fn run(
             may_be_stored: false,
         });
     }
-    let (id, (reply, outcome)) = ((plan.key.clone(), kind), oneshot::channel());
-    let started = Arc::new(AtomicBool::new(false));
-    if worker
-        .serial
-        .queues
-        .push(id.clone(), Job { request: request.clone(), started: started.clone(), reply })?
-    {
-        // A task of its own, since other clients wait for it.
-        let draining = Draining { worker: worker.clone(), id, ended: false };
-        tokio::task::spawn_local(draining.run(plan.clone()));
-    }
+    let (job, outcome) = Job::new(request.clone());
+    let started = job.started.clone();
+    enqueue(worker, plan, kind, Waiter::Job(job))?;
     match timeout_at(request.deadline() + GRACE, outcome).await {
         Ok(Ok(outcome)) => outcome,
         _ => Err(plan.expired(started.load(Ordering::SeqCst))),
     }
+}
+
+/// Waits for a turn in the key's atomic queue.
+pub(super) async fn turn(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    deadline: Instant,
+) -> Result<Turn, RequestError> {
+    let (grant, turn) = oneshot::channel();
+    enqueue(worker, plan, Kind::Atomic, Waiter::Turn(grant))?;
+    timeout_at(deadline, turn).await.ok().and_then(Result::ok).ok_or_else(|| plan.expired(false))
+}
+
+fn enqueue(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    kind: Kind,
+    waiter: Waiter,
+) -> Result<(), RequestError> {
+    let id = (plan.key.clone(), kind);
+    if worker.serial.queues.push(id.clone(), waiter)? {
+        // A task of its own, since other clients wait for it.
+        let draining = Draining { worker: worker.clone(), id, ended: false };
+        tokio::task::spawn_local(draining.run(plan.clone()));
+    }
+    Ok(())
 }
 
 /// The task that runs the batches of one queue until it is empty.
@@ -88,8 +105,17 @@ impl Draining {
     async fn run(mut self, first: Rc<Plan>) {
         let (worker, id, mut first) = (&self.worker, &self.id, Some(first));
         let queues = &worker.serial.queues;
-        while let Some(batch) = queues.begin(id) {
-            let plan = match first.take().map_or_else(|| self.plan(), Ok) {
+        while let Some(next) = queues.begin(id) {
+            let planned = first.take();
+            let batch = match next {
+                Next::Batch(ticket, deadline) => (ticket, deadline),
+                Next::Turn(end) => {
+                    // Every step of the holder has a deadline.
+                    let _ = end.await;
+                    continue;
+                }
+            };
+            let plan = match planned.map_or_else(|| self.plan(), Ok) {
                 Ok(plan) => plan,
                 Err(error) => {
                     queues.take(id).into_iter().for_each(|job| job.finish(Err(error.clone())));

@@ -1,8 +1,8 @@
 //! Groups the concurrent Redis commands of a worker's clients by key.
 //!
 //! The commands on one key are applied in order as one write, whichever client sent them, so a hot key costs one quorum
-//! round per batch. Each client gets its replies as soon as its own keys are done. Only a client's
-//! atomic commands stay apart, so that the plain ones of others do not need a majority with them.
+//! round per batch. A client submits one wave at a time ([`super::order`]), and goes on as soon as its own keys are done.
+//! Only a client's atomic commands stay apart, so that the plain ones of others do not need a majority with them.
 //!
 //! A value counts towards the memory limit for unread replies as soon as it is read. At the limit,
 //! the value is dropped and its command rejected, so a batch uses no more memory than separate
@@ -21,16 +21,16 @@ use tokio::time::Instant;
 
 use super::codec::Answer;
 use super::command::Planned;
+use super::failure::Failure;
+use super::order::KeyStep;
 use super::stats::{Lookups, RedisStats};
-use crate::backpressure::{Permit, Unread};
+use crate::backpressure::Unread;
 use crate::batcher::{self, Batcher};
 use crate::coordinator::{Caller, Coordinator, Few, KeysRequest, RequestError};
 use crate::edge::admission::Gate;
 
 /// A batch of this many keys starts without waiting for more. Larger ones share more frames, but delay their first client.
 const KEYS_MAX: usize = 256;
-/// The timeout applies to so many keys at a time, so that a long transaction can finish.
-const SLICE_KEYS: usize = 1_024;
 
 const TOO_LARGE: &str =
     "ERR the replies exceed the memory limit (http.answers_max_bytes). try: fewer keys at a time";
@@ -62,23 +62,28 @@ struct Origin {
     step: usize,
 }
 
-/// One that waits for its answers.
+/// A client that waits for its wave.
 struct Client {
-    commands: Vec<Command>,
     /// Keys that are not done.
     open: usize,
-    /// What its answers show.
-    shown: Rc<Unread>,
-    reply: Option<Reply>,
+    /// Until they all are.
+    waiting: Option<(Results, oneshot::Sender<Results>)>,
 }
 
-type Reply = (oneshot::Sender<Vec<Answer>>, Permit);
+/// The results of commands that a client sent together. They pass from wave to wave.
+pub(super) struct Results {
+    commands: Vec<Command>,
+    /// The memory of the values in them.
+    shown: Rc<Unread>,
+    /// Whether a key of the last wave ran into its deadline.
+    pub timed_out: bool,
+}
 
 struct Command {
     answer: Box<dyn FnOnce(Few<Told>) -> Answer>,
     writes: bool,
     told: Few<Option<Told>>,
-    failed: Option<Answer>,
+    failed: Option<Failure>,
 }
 
 impl<C: Coordinator + 'static> Gather<C> {
@@ -87,19 +92,19 @@ impl<C: Coordinator + 'static> Gather<C> {
         Rc::new(Self { coordinator, gate, stats, batcher: Rc::default() })
     }
 
-    /// Runs commands that a client sent together; one answer for each. What they show is counted in `shown`. What was begun
-    /// goes on when nobody waits any more. The commands come with the keys on which they are atomic.
-    pub async fn run(
+    /// Runs a wave, which comes with the keys on which its client is atomic. None if the task of
+    /// its batch has ended early.
+    pub(super) async fn run(
         self: &Rc<Self>,
         bucket: &Bytes,
-        commands: (Vec<Planned>, HashSet<Bytes>),
-        permit: Permit,
-        (deadline, shown): (Instant, &Rc<Unread>),
-    ) -> Vec<Answer> {
-        let (reply, answers) = oneshot::channel();
-        let client = Client::new(shown.clone(), (reply, permit));
+        (wave, atomic): (impl ExactSizeIterator<Item = KeyStep>, &HashSet<Bytes>),
+        results: Results,
+        deadline: Instant,
+    ) -> Option<Results> {
+        let (reply, done) = oneshot::channel();
+        let waiting = (Results { timed_out: false, ..results }, reply);
         self.batcher.submit(
-            commands,
+            wave,
             |pending: &Pending<C>, _| pending.bucket == *bucket,
             || Pending {
                 gather: self.clone(),
@@ -107,9 +112,9 @@ impl<C: Coordinator + 'static> Gather<C> {
                 deadline,
                 batch: Batch::default(),
             },
-            |pending, commands| pending.batch.add(commands, client),
+            |pending, wave| pending.batch.add(wave, atomic, waiting),
         );
-        answers.await.unwrap_or_default()
+        done.await.ok()
     }
 }
 
@@ -130,59 +135,50 @@ impl<C: Coordinator + 'static> batcher::Batch for Pending<C> {
         let Self { gather, bucket, deadline, batch: Batch { keys, origins, clients, .. } } = *self;
         Box::pin(async move {
             let (clients, lookups) = (RefCell::new(clients), RefCell::default());
-            let timeout = deadline.saturating_duration_since(Instant::now());
-            let (mut keys, mut deadline) = (keys.into_iter(), deadline);
-            for origins in origins.chunks(SLICE_KEYS) {
-                let (bucket, keys) = (bucket.clone(), keys.by_ref().take(SLICE_KEYS).collect());
-                let request = KeysRequest { caller: Caller::Nobody, bucket, keys, deadline };
-                let tell = |at: usize, outcome| {
-                    let (clients, lookups) = (&mut clients.borrow_mut(), &mut lookups.borrow_mut());
-                    told(clients, &origins[at], outcome, &gather.gate, lookups)
-                };
-                gather.coordinator.keys(request, &tell).await;
-                lookups.take().publish(&gather.stats);
-                // After a timeout the rest fails at once.
-                let now = Instant::now();
-                deadline = if now < deadline { now + timeout } else { deadline };
-            }
+            let request = KeysRequest { caller: Caller::Nobody, bucket, keys, deadline };
+            let tell = |at: usize, outcome| {
+                let (clients, lookups) = (&mut clients.borrow_mut(), &mut lookups.borrow_mut());
+                told(clients, &origins[at], outcome, &gather.gate, lookups)
+            };
+            gather.coordinator.keys(request, &tell).await;
+            lookups.take().publish(&gather.stats);
         })
     }
 }
 
 impl Batch {
-    fn add(&mut self, (commands, atomic): (Vec<Planned>, HashSet<Bytes>), mut sender: Client) {
-        let client = self.clients.len();
-        sender.commands.reserve_exact(commands.len());
+    /// The wave must not be empty.
+    fn add(
+        &mut self,
+        wave: impl ExactSizeIterator<Item = KeyStep>,
+        atomic: &HashSet<Bytes>,
+        waiting: (Results, oneshot::Sender<Results>),
+    ) {
+        let (client, mut open) = (self.clients.len(), 0);
         if client == 1 {
             // Where a second client comes in one turn, many do.
-            let more = KEYS_MAX.min(32 * commands.len());
+            let more = KEYS_MAX.min(32 * wave.len());
             self.keys.reserve(more);
             self.origins.reserve(more);
             self.places.reserve(more);
         }
-        for (command, Planned { steps, answer }) in commands.into_iter().enumerate() {
-            let writes = steps.iter().any(|(_, step)| !step.what.looks());
-            let told = steps.iter().map(|_| None).collect();
-            sender.commands.push(Command { answer, writes, told, failed: None });
-            for (number, (key, step)) in steps.into_iter().enumerate() {
-                let apart = atomic.contains(&key).then_some(client);
-                let at = *self.places.entry((key, apart)).or_insert_with_key(|(key, _)| {
-                    self.keys.push((key.clone(), Few::new()));
-                    self.origins.push(Few::new());
-                    self.keys.len() - 1
-                });
-                let (steps, origins) = (&mut self.keys[at].1, &mut self.origins[at]);
-                sender.open += usize::from(origins.last().is_none_or(|last| last.client != client));
-                steps.push(step);
-                origins.push(Origin { client, command, step: number });
-            }
+        for KeyStep { key, step, origin: (command, number), .. } in wave {
+            let apart = atomic.contains(&key).then_some(client);
+            let at = *self.places.entry((key, apart)).or_insert_with_key(|(key, _)| {
+                self.keys.push((key.clone(), Few::new()));
+                self.origins.push(Few::new());
+                self.keys.len() - 1
+            });
+            let (steps, origins) = (&mut self.keys[at].1, &mut self.origins[at]);
+            open += usize::from(origins.last().is_none_or(|last| last.client != client));
+            steps.push(step);
+            origins.push(Origin { client, command, step: number });
         }
-        sender.answer_if_done();
-        self.clients.push(sender);
+        self.clients.push(Client { open, waiting: Some(waiting) });
     }
 }
 
-/// A key is done: notes what its steps told, and answers every client that has none left.
+/// A key is done: notes what its steps told, and wakes every client that has none left.
 fn told(
     clients: &mut [Client],
     origins: &[Origin],
@@ -190,50 +186,80 @@ fn told(
     gate: &Gate,
     lookups: &mut Lookups,
 ) {
-    let mut told = outcome.map(Few::into_iter).map_err(Answer::from);
-    for (number, origin) in origins.iter().enumerate() {
-        let client = &mut clients[origin.client];
-        let command = &mut client.commands[origin.command];
-        match &mut told {
-            Ok(told) => {
-                let one = told.next();
-                let bytes = one.as_ref().map_or(0, Told::bytes) as u64;
-                one.iter().filter(|_| !command.writes).for_each(|one| lookups.count(one));
-                // What a write replaced is gone: it is told in any case.
-                let room = if bytes > 0 && !command.writes { gate.may_tell() } else { Ok(()) };
-                match room {
-                    Ok(()) => {
-                        client.shown.add(bytes);
-                        command.told[origin.step] = one;
-                    }
-                    Err(_) if client.shown.bytes().0 >= gate.unread_max() => {
-                        command.failed = Some(Answer::Error(TOO_LARGE.to_string()));
-                    }
-                    Err(full) => command.failed = Some(full.into()),
+    let mut told = outcome.map(Few::into_iter);
+    for origins in origins.chunk_by(|a, b| a.client == b.client) {
+        let client = &mut clients[origins[0].client];
+        let Some((results, _)) = &mut client.waiting else { continue };
+        for origin in origins {
+            match &mut told {
+                Ok(told) => results.record(origin, told.next(), gate, lookups),
+                Err(error) => {
+                    results.timed_out |= matches!(error, RequestError::Deadline { .. });
+                    results.fail(origin.command, Failure::Request(error.clone()));
                 }
             }
-            Err(answer) => {
-                let known = command.failed.take().filter(is_unknown);
-                command.failed = known.or_else(|| Some(answer.clone()));
-            }
         }
-        if origins.get(number + 1).is_none_or(|next| next.client != origin.client) {
-            client.open -= 1;
-            client.answer_if_done();
+        client.open -= 1;
+        if let Some((results, reply)) = client.waiting.take_if(|_| client.open == 0) {
+            // The client may have gone.
+            let _ = reply.send(results);
         }
     }
 }
 
-impl Client {
-    fn new(shown: Rc<Unread>, reply: Reply) -> Self {
-        Self { commands: Vec::new(), open: 0, shown, reply: Some(reply) }
+impl Results {
+    /// No results yet for these commands, and their steps.
+    pub fn expect(planned: Vec<Planned>, shown: &Rc<Unread>) -> (Self, Vec<KeyStep>) {
+        let mut all = Vec::with_capacity(planned.len());
+        let command = |(position, Planned { steps, answer })| {
+            let writes = steps.iter().any(|(_, step)| !step.what.looks());
+            let told = steps.iter().map(|_| None).collect();
+            for (number, (key, step)) in steps.into_iter().enumerate() {
+                all.push(KeyStep { key, step, origin: (position, number), position });
+            }
+            Command { answer, writes, told, failed: None }
+        };
+        let commands = planned.into_iter().enumerate().map(command).collect();
+        (Self { commands, shown: shown.clone(), timed_out: false }, all)
     }
 
-    fn answer_if_done(&mut self) {
-        let Some((reply, _permit)) = self.reply.take_if(|_| self.open == 0) else { return };
-        let answers = std::mem::take(&mut self.commands).into_iter().map(Command::answer).collect();
-        // Who sent them may have gone.
-        let _ = reply.send(answers);
+    fn record(&mut self, origin: &Origin, told: Option<Told>, gate: &Gate, lookups: &mut Lookups) {
+        let command = &mut self.commands[origin.command];
+        let bytes = told.as_ref().map_or(0, Told::bytes) as u64;
+        told.iter().filter(|_| !command.writes).for_each(|one| lookups.count(one));
+        // What a write replaced is gone: it is told in any case.
+        let room = if bytes > 0 && !command.writes { gate.may_tell() } else { Ok(()) };
+        let refusal = match room {
+            Ok(()) => {
+                self.shown.add(bytes);
+                command.told[origin.step] = told;
+                return;
+            }
+            Err(_) if self.shown.bytes().0 >= gate.unread_max() => {
+                Answer::Error(TOO_LARGE.to_string())
+            }
+            Err(full) => full.into(),
+        };
+        self.fail(origin.command, Failure::Refused(refusal));
+    }
+
+    /// Notes that a key of a command has failed. A failure that may be stored is never replaced.
+    pub fn fail(&mut self, command: usize, failure: Failure) {
+        let failed = &mut self.commands[command].failed;
+        *failed = failed.take().filter(Failure::may_be_stored).or(Some(failure));
+    }
+
+    /// Appends the reply to each command.
+    pub async fn reply(self, answers: &mut Vec<Answer>) {
+        answers.reserve(self.commands.len());
+        for command in self.commands {
+            // A script without a key runs only now, and may take milliseconds.
+            let is_keyless = command.told.is_empty();
+            answers.push(command.answer());
+            if is_keyless {
+                tokio::task::yield_now().await;
+            }
+        }
     }
 }
 
@@ -241,24 +267,12 @@ impl Command {
     fn answer(self) -> Answer {
         let told: Few<Told> = self.told.into_iter().flatten().collect();
         match self.failed {
-            Some(failed) => partly(failed, self.writes && !told.is_empty()),
+            Some(failed) if self.writes && !told.is_empty() && !failed.may_be_stored() => {
+                failed.after("some keys were written, but at least one failed")
+            }
+            Some(failed) => failed.into(),
             None => (self.answer)(told),
         }
-    }
-}
-
-fn is_unknown(answer: &Answer) -> bool {
-    matches!(answer, Answer::Error(why) if why.starts_with("UNKNOWN"))
-}
-
-/// What a command is told that failed at one of its keys, and may have written others: then nothing says that it can be
-/// sent again.
-fn partly(failed: Answer, wrote: bool) -> Answer {
-    match failed {
-        Answer::Error(why) if wrote && !why.starts_with("UNKNOWN") => {
-            Answer::Error(format!("UNKNOWN some keys were written, but at least one failed: {why}"))
-        }
-        failed => failed,
     }
 }
 
@@ -268,7 +282,6 @@ mod tests {
 
     use super::*;
     use crate::backpressure::{Pressure, Share, Shares};
-    use crate::edge::admission::several;
     use crate::edge::redis::table::{Run, find};
 
     fn planned(words: &str) -> Planned {
@@ -280,53 +293,61 @@ mod tests {
         }
     }
 
-    #[test]
-    fn one_batch_shows_no_more_than_there_is_room_for() {
+    fn gate() -> Gate {
         let share = Share { count: 64, bytes: 0 };
         let (shares, stats) = (Shares::new(share, share), Arc::default());
-        let pressure = Pressure::new(shares, Duration::from_secs(1), stats);
-        let gate = Gate::new(pressure.clone(), 1_000);
-        let unread = || pressure.answers().load(std::sync::atomic::Ordering::Relaxed);
-        let (reply, mut answers) = oneshot::channel();
-        let shown = Rc::new(Unread::of(pressure.answers()));
-        let permit = gate.enter(several(4)).expect("nothing is in work");
-        let mut batch = Batch::default();
-        let commands = ["GET a", "GET b", "GETDEL c", "EXISTS d"].map(planned).into();
-        batch.add((commands, HashSet::new()), Client::new(shown.clone(), (reply, permit)));
+        Gate::new(Pressure::new(shares, Duration::from_secs(1), stats), 1_000)
+    }
+
+    /// Runs commands as one wave, in which each key gets the outcome that `of` gives its first step.
+    fn results(
+        gate: &Gate,
+        commands: &[&str],
+        mut of: impl FnMut(&Step) -> Result<Told, RequestError>,
+    ) -> Results {
+        let shown = Rc::new(Unread::of(gate.pressure().answers()));
+        let (results, steps) =
+            Results::expect(commands.iter().map(|c| planned(c)).collect(), &shown);
+        let ((reply, mut done), mut batch) = (oneshot::channel(), Batch::default());
+        batch.add(steps.into_iter(), &HashSet::new(), (results, reply));
         for ((_, steps), origins) in batch.keys.iter().zip(&batch.origins) {
-            let value = steps[0].shows.then(|| Bytes::from(vec![b'v'; 1_000]));
-            let told = Told { present: true, value, done: true, length: 1_000, ..Told::default() };
-            super::told(
-                &mut batch.clients,
-                origins,
-                Ok([told].into()),
-                &gate,
-                &mut Lookups::default(),
-            );
+            let outcome = of(&steps[0]).map(|one| [one].into());
+            told(&mut batch.clients, origins, outcome, gate, &mut Lookups::default());
         }
-        let answers = answers.try_recv().expect("all keys are done");
-        let refused = |answer: &Answer| *answer == Answer::Error(TOO_LARGE.to_string());
-        let refused: Vec<bool> = answers.iter().map(refused).collect();
-        assert_eq!(refused, [false, true, false, false], "{answers:?}");
+        done.try_recv().expect("all keys are done")
+    }
+
+    #[test]
+    fn one_batch_shows_no_more_than_there_is_room_for() {
+        let gate = gate();
+        let unread = || gate.pressure().answers().load(std::sync::atomic::Ordering::Relaxed);
+        let results = results(&gate, &["GET a", "GET b", "GETDEL c", "EXISTS d"], |step| {
+            let value = step.shows.then(|| Bytes::from(vec![b'v'; 1_000]));
+            Ok(Told { present: true, value, done: true, length: 1_000, ..Told::default() })
+        });
+        let Results { commands, shown, .. } = results;
+        let refused = |command: Command| command.answer() == Answer::Error(TOO_LARGE.to_string());
+        assert_eq!(Vec::from_iter(commands.into_iter().map(refused)), [false, true, false, false]);
         assert_eq!(unread(), 2_000);
         drop(shown);
-        assert_eq!(unread(), 2_000, "the batch has it");
-        drop(batch);
         assert_eq!(unread(), 0);
     }
 
     #[test]
     fn only_what_stored_nothing_may_be_sent_again() {
-        let told = |answer| match answer {
-            Answer::Error(why) => why,
-            other => panic!("{other:?}"),
-        };
-        let again = || Answer::from(RequestError::NotFormed);
-        assert!(told(partly(again(), false)).starts_with("TRYAGAIN nothing was stored"));
-        assert!(told(partly(again(), true)).starts_with("UNKNOWN some keys were written"));
-        let unknown = Answer::from(RequestError::mismatch(true));
-        assert!(
-            is_unknown(&unknown) && told(partly(unknown, true)).starts_with("UNKNOWN the outcome")
-        );
+        let (refused, unknown) = (Err(RequestError::NotFormed), Err(RequestError::mismatch(true)));
+        for (outcomes, beginning) in [
+            ([refused.clone(), refused.clone()], "TRYAGAIN nothing was stored"),
+            ([Ok(Told::default()), refused.clone()], "UNKNOWN some keys were written"),
+            ([unknown, refused], "UNKNOWN the outcome"),
+        ] {
+            let mut outcomes = outcomes.into_iter();
+            let mut results = results(&gate(), &["DEL a b"], |_| outcomes.next().unwrap());
+            let reply = results.commands.remove(0).answer();
+            assert!(
+                matches!(&reply, Answer::Error(why) if why.starts_with(beginning)),
+                "{reply:?}"
+            );
+        }
     }
 }

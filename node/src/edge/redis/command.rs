@@ -24,9 +24,7 @@ impl Planned {
         let too_long = |value: &Bytes| value.len() > value_max_bytes;
         self.steps.iter().find_map(|(key, step)| {
             if !is_key(key) {
-                return Some(Answer::Error(format!(
-                    "ERR a key must be 1 to {KEY_MAX_BYTES} bytes"
-                )));
+                return Some(bad_key());
             }
             let exceeds = match &step.what {
                 What::Set(value, _) | What::Write(_, value) | What::NewField(_, value) => {
@@ -61,6 +59,10 @@ impl Planned {
 
 pub(super) fn is_key(key: &[u8]) -> bool {
     (1..=KEY_MAX_BYTES).contains(&key.len())
+}
+
+pub(super) fn bad_key() -> Answer {
+    Answer::Error(format!("ERR a key must be 1 to {KEY_MAX_BYTES} bytes"))
 }
 
 pub(super) fn value_too_long(max_bytes: usize) -> Answer {

@@ -176,6 +176,21 @@ pub fn mset(args: &[Bytes], _: u64) -> Understood {
     planned(pairs.map(|pair| (pair[0].clone(), step(&pair[1]))).collect(), |_| Answer::OK)
 }
 
+/// `MSETNX`, if it names only one key.
+pub fn msetnx(args: &[Bytes], _: u64) -> Understood {
+    if args.len().is_multiple_of(2) {
+        return error("ERR wrong number of arguments for 'msetnx' command");
+    }
+    if args[1..].iter().step_by(2).any(|key| *key != args[1]) {
+        return error(
+            "ERR MSETNX is not supported for several keys: Kvasir has no atomic multi-key operations. \
+             try: SET NX for each key, or one hash",
+        );
+    }
+    let what = What::Set(args[args.len() - 1].clone(), Until::Ever);
+    one(&args[1], (what, Only::Absent, false), |told| number(told.done))
+}
+
 fn length(told: &Told) -> Answer {
     match told.done {
         true => number(told.length as i64),

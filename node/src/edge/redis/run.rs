@@ -11,16 +11,18 @@ use kvasir_core::ring::{BucketName, DATABASES, Mode, SettingsChange};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::batching::Gather;
+use super::batching::{Gather, Results};
 use super::codec::Answer;
 use super::command::Planned;
+use super::failure::Failure;
 use super::info::About;
 use super::lua::Lua;
+use super::order::{self, Sent};
 use super::stats::{Lookups, RedisStats};
 use crate::backpressure::{Permit, Unread};
 use crate::coordinator::{Coordinator, RequestError, ScriptCache};
 use crate::edge::access::Access;
-use crate::edge::admission::{Gate, TurnedAway, several};
+use crate::edge::admission::{Gate, several};
 use crate::edge::http::body::Budget;
 use crate::edge::http::buckets::{Buckets, SettingsError};
 use crate::pubsub::Broker;
@@ -64,17 +66,13 @@ const AGAIN: Duration = Duration::from_millis(20);
 const AT_ONCE_MIN: usize = 8;
 /// Keys that one client may have answered at once, while all others wait.
 const AT_ONCE_MAX: usize = 128;
+/// Once so many waves have timed out, the rest fail at once. One silent owner then fails only its
+/// own keys, and an outage does not cost a timeout for each command.
+const TIMEOUTS_MAX: usize = 2;
+const NOT_RUN: &str =
+    "TRYAGAIN nothing was stored: earlier commands that were sent with it timed out";
 /// Bytes that a command may have beside its longest value.
 const BESIDE_BYTES: usize = 1 << 20;
-
-/// How commands came that are run together.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Sent {
-    /// Each for itself.
-    Pipeline,
-    /// Between `MULTI` and `EXEC`: all that they do with a key is done with one reading of it.
-    Transaction,
-}
 
 /// The bucket of a database.
 pub fn bucket(database: u8) -> Bytes {
@@ -83,46 +81,6 @@ pub fn bucket(database: u8) -> Bytes {
 
 pub(super) fn name_of(database: u8) -> BucketName {
     BucketName::new(&bucket(database)).expect("the names of databases are valid")
-}
-
-impl From<TurnedAway> for Answer {
-    fn from(turned_away: TurnedAway) -> Self {
-        Self::Error(format!("TRYAGAIN {turned_away}"))
-    }
-}
-
-impl From<SettingsError> for Answer {
-    fn from(error: SettingsError) -> Self {
-        Self::Error(match error {
-            SettingsError::Restore(why) => format!("LOADING {why}"),
-            SettingsError::Refused(_)
-            | SettingsError::Illegal { .. }
-            | SettingsError::Internal(_) => {
-                format!("ERR the database's bucket cannot be used: {error}")
-            }
-            _ => format!("TRYAGAIN nothing was stored: {error}"),
-        })
-    }
-}
-
-/// Clients send a command again that fails with `TRYAGAIN`: so it says that nothing was stored, and that a retry can succeed.
-impl From<RequestError> for Answer {
-    fn from(error: RequestError) -> Self {
-        let code = match &error {
-            error if error.may_be_stored() => {
-                "UNKNOWN the outcome is not known, the write may have been stored:"
-            }
-            RequestError::DiskFull { .. } => "MISCONF nothing was stored:",
-            RequestError::Level(_)
-            | RequestError::TooManySiblings { .. }
-            | RequestError::BadValue { .. }
-            | RequestError::BadToken { .. }
-            | RequestError::BadCursor { .. }
-            | RequestError::ConditionFailed { .. } => "ERR",
-            _ => "TRYAGAIN nothing was stored:",
-        };
-        Self::Error(format!("{code} {error}"))
-    }
 }
 
 impl<C: Coordinator + 'static> Port<C> {
@@ -202,7 +160,7 @@ impl<C: Coordinator + 'static> Port<C> {
         (mut commands, sent): (Vec<Planned>, Sent),
         shown: &Rc<Unread>,
     ) -> Vec<Answer> {
-        let (bucket, permit) = match self.admit(database, &commands).await {
+        let (bucket, _permit) = match self.admit(database, &commands).await {
             Ok(admitted) => admitted,
             Err(answer) => return commands.iter().map(|_| answer.clone()).collect(),
         };
@@ -215,16 +173,15 @@ impl<C: Coordinator + 'static> Port<C> {
             number += 1;
             is_possible
         });
-        let within = (self.deadline(), shown);
         let mut answers = match sent {
             Sent::Pipeline => self.at_once(&bucket, &mut commands, shown),
             Sent::Transaction => Vec::new(),
         };
         if !commands.is_empty() {
-            let atomic = self.atomic_keys(&bucket, &commands);
-            let later = self.gather.run(&bucket, (commands, atomic), permit, within).await;
-            answers =
-                if answers.is_empty() { later } else { answers.into_iter().chain(later).collect() };
+            let results = self.run_waves((database, &bucket), (commands, sent), shown).await;
+            if let Some(results) = results {
+                results.reply(&mut answers).await;
+            }
         }
         // Whoever worked on them is gone: nobody knows how far it came.
         answers.resize_with(count - refused.len(), || RequestError::mismatch(true).into());
@@ -236,6 +193,35 @@ impl<C: Coordinator + 'static> Port<C> {
             refused.next_if(|(number, _)| *number == at).map(|(_, why)| why).or_else(|| done.next())
         };
         (0..count).filter_map(answer).collect()
+    }
+
+    /// Runs commands in their order. None if their results were lost.
+    async fn run_waves(
+        &self,
+        (database, bucket): (u8, &Bytes),
+        (commands, sent): (Vec<Planned>, Sent),
+        shown: &Rc<Unread>,
+    ) -> Option<Results> {
+        let atomic = self.atomic_keys(bucket, &commands);
+        let (mut results, mut steps) = Results::expect(commands, shown);
+        let (waves, mut timeouts) = (order::waves(&mut steps, sent), 0);
+        let mut steps = steps.into_iter();
+        for (number, length) in waves.into_iter().enumerate() {
+            let may_go_on = match timeouts {
+                TIMEOUTS_MAX => Err(Answer::Error(NOT_RUN.to_string())),
+                // A restore may have begun meanwhile.
+                _ if number > 0 => self.unlocked(database),
+                _ => Ok(()),
+            };
+            if let Err(refusal) = may_go_on {
+                steps.for_each(|one| results.fail(one.origin.0, Failure::Refused(refusal.clone())));
+                break;
+            }
+            let wave = (steps.by_ref().take(length), &atomic);
+            results = self.gather.run(bucket, wave, results, self.deadline()).await?;
+            timeouts += usize::from(results.timed_out);
+        }
+        Some(results)
     }
 
     /// Answers the reads that the commands begin with, as far as that needs no waiting, and takes them away.

@@ -10,7 +10,8 @@ use kvasir_core::usage::Selection;
 use tokio::time::Instant;
 
 use super::codec::Answer;
-use super::command::integer;
+use super::command::{integer, syntax};
+use super::failure::Failure;
 use super::keys::name;
 use super::run::{Port, name_of};
 use crate::coordinator::{Coordinator, ListPage, ListRequest, ListedKey};
@@ -28,23 +29,28 @@ const CURSOR_SHIFT: u32 = 11;
 const PAGE_TIME: Duration = Duration::from_millis(100);
 /// Many clients send INFO when they connect, so it does not wait long for other nodes.
 const INFO_TIMEOUT: Duration = Duration::from_millis(200);
+const PARTLY_FLUSHED: &str = "some keys may have been deleted; repeat the command";
 
 /// Where a cursor points. A larger one is a whole hash, from a node of an earlier version.
 fn hash_of(cursor: u64) -> u64 {
     cursor.checked_mul(1 << CURSOR_SHIFT).unwrap_or(cursor)
 }
 
-impl From<ClearError> for Answer {
-    fn from(error: ClearError) -> Self {
-        match error {
-            ClearError::Keys(error) => error.into(),
-            ClearError::Unconfirmed
-            | ClearError::Document(SettingsError::NoMajority { may_be_chosen: true }) => {
-                Self::Error(format!("UNKNOWN the database may have been flushed: {error}"))
-            }
-            ClearError::Document(error) => error.into(),
+/// The reply to a flush that failed. `has_begun` if an earlier step has deleted keys.
+fn flush_failure(error: ClearError, has_begun: bool) -> Answer {
+    match error {
+        // Other keys of the same page may be deleted.
+        ClearError::Keys(error) => Failure::Request(error).after(PARTLY_FLUSHED),
+        ClearError::Unconfirmed
+        | ClearError::Document(SettingsError::NoMajority { may_be_chosen: true }) => {
+            Answer::Error(format!("UNKNOWN the database may have been flushed: {error}"))
         }
+        ClearError::Document(error) => flush_refusal(error.into(), has_begun),
     }
+}
+
+fn flush_refusal(refusal: Answer, has_begun: bool) -> Answer {
+    if has_begun { Failure::Refused(refusal).after(PARTLY_FLUSHED) } else { refusal }
 }
 
 impl<C: Coordinator + 'static> Port<C> {
@@ -184,16 +190,29 @@ impl<C: Coordinator + 'static> Port<C> {
         databases.into_iter().filter_map(line).collect()
     }
 
-    /// FLUSHDB. What is written meanwhile may stay.
-    pub async fn flush(&self, database: u8) -> Result<Answer, Answer> {
-        self.prepare(database).await?;
-        let (node, mut from) = ((&*self.coordinator, &*self.buckets), None);
-        loop {
-            let _permit = self.gate.enter(BATCH)?;
-            from = clear::step(node, &name_of(database), from, self.timeout).await?.next;
-            if from.is_none() {
-                return Ok(Answer::OK);
+    /// FLUSHDB and FLUSHALL. What is written meanwhile may stay.
+    pub async fn flush(&self, databases: &[u8], options: &[Bytes]) -> Result<Answer, Answer> {
+        match options {
+            [] => {}
+            [mode] if mode.eq_ignore_ascii_case(b"sync") || mode.eq_ignore_ascii_case(b"async") => {
+            }
+            _ => return syntax(),
+        }
+        let (node, mut has_begun) = ((&*self.coordinator, &*self.buckets), false);
+        for &database in databases {
+            self.prepare(database).await.map_err(|refusal| flush_refusal(refusal, has_begun))?;
+            let mut from = None;
+            loop {
+                let permit = self.gate.enter(BATCH);
+                let _permit = permit.map_err(|full| flush_refusal(full.into(), has_begun))?;
+                let step = clear::step(node, &name_of(database), from, self.timeout).await;
+                from = step.map_err(|error| flush_failure(error, has_begun))?.next;
+                has_begun = true;
+                if from.is_none() {
+                    break;
+                }
             }
         }
+        Ok(Answer::OK)
     }
 }

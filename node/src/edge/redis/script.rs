@@ -3,6 +3,8 @@
 //! Clients expect a script that they loaded over one connection to be known on all others, which may lead to other nodes. So a
 //! node asks its peers before it answers `NOSCRIPT`.
 
+use std::collections::HashMap;
+
 use bytes::Bytes;
 use kvasir_core::version::{Only, Script, What};
 use kvasir_script::sha1_hex;
@@ -32,9 +34,31 @@ fn declares_no_writes(source: &[u8]) -> bool {
     })
 }
 
+/// The scripts that an open transaction will load, by their SHA-1. Its later commands are planned
+/// before that happens.
+#[derive(Default)]
+pub(super) struct QueuedScripts(HashMap<String, Bytes>);
+
+impl QueuedScripts {
+    /// Notes a command that was queued.
+    pub fn note(&mut self, args: &[Bytes]) {
+        if let [name, subcommand, source] = args
+            && name.eq_ignore_ascii_case(b"script")
+            && subcommand.eq_ignore_ascii_case(b"load")
+        {
+            self.0.insert(sha1_hex(source), source.clone());
+        }
+    }
+}
+
 impl<C: Coordinator + 'static> Port<C> {
     /// Plans `EVAL`, `EVALSHA` or their read-only variants.
-    pub(super) async fn eval(&self, command: &str, args: &[Bytes], may_write: bool) -> Understood {
+    pub(super) async fn eval(
+        &self,
+        (command, args): (&str, &[Bytes]),
+        may_write: bool,
+        queued: &QueuedScripts,
+    ) -> Understood {
         let (keys, rest) = match usize::try_from(integer(&args[2])?)
             .map(|count| args[3..].split_at_checked(count))
         {
@@ -43,7 +67,10 @@ impl<C: Coordinator + 'static> Port<C> {
             Err(_) => return error("ERR Number of keys can't be negative"),
         };
         let source = match command.starts_with("evalsha") {
-            true => self.source(&args[1], self.deadline()).await,
+            true => match sha(&args[1]).and_then(|sha| queued.0.get(&sha)) {
+                Some(source) => self.lua.check(source).ok().map(|()| source.clone()),
+                None => self.source(&args[1], self.deadline()).await,
+            },
             false => self.load(&args[1]).map(|_| Some(args[1].clone()))?,
         };
         let Some(source) = source else {

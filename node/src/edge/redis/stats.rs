@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::codec::Answer;
 use super::command::Planned;
+use super::refusals::Refusals;
 use crate::edge::stats::{Counts, Operation, Protocol, Raised, RequestStats};
 use crate::pubsub::PubSubStats;
 
@@ -35,6 +36,7 @@ pub struct RedisStats {
     /// Shared with the HTTP port.
     pub requests: Arc<RequestStats>,
     pub pubsub: Arc<PubSubStats>,
+    pub refusals: Refusals,
     problems: [AtomicU64; ERROR_CODES.len()],
     /// Connections now.
     pub connections: AtomicU64,
@@ -131,6 +133,14 @@ impl<'a> PipelineStats<'a> {
             _ => 200,
         };
         self.counts[operation as usize].add(status);
+    }
+
+    /// The same for a command whose name is known, so that a refusal is counted by it.
+    pub fn completed_as(&mut self, name: &[u8], operation: Operation, answer: &Answer) {
+        if let Answer::Error(reply) = answer {
+            self.stats.refusals.record(name, reply);
+        }
+        self.completed(operation, answer);
     }
 
     /// Counts a reply, which may be only `QUEUED`.

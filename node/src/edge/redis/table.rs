@@ -132,6 +132,7 @@ commands! {
     "mget" -2 "readonly" ALL Run::Keys(keys::mget);
     "module" -2 "" NONE Run::Session;
     "mset" -3 "write" PAIRS Run::Keys(keys::mset);
+    "msetnx" -3 "write" PAIRS Run::Keys(keys::msetnx);
     "multi" 1 "" NONE Run::Session;
     "object" -2 "readonly" SECOND Run::Keys(introspection::object);
     "persist" 2 "write" ONE Run::Keys(ttl::persist);

@@ -34,7 +34,8 @@ use super::stats::RedisStats;
 use crate::backpressure::{Pressure, PressureStats, Share, Shares};
 use crate::coordinator::{
     Coordinator, DeleteOutcome, DeleteRequest, GetOutcome, GetRequest, Interpreter, KeysRequest,
-    ListPage, ListRequest, PutOutcome, PutRequest, RequestError, Tell,
+    ListPage, ListRequest, PutOutcome, PutRequest, RequestError, Tell, TransferError,
+    TransferOutcome, TransferRequest,
 };
 use crate::edge::access::Access;
 use crate::edge::access::failures::Port as Of;
@@ -95,6 +96,13 @@ impl Coordinator for Empty {
 
     fn list(&self, _: ListRequest) -> LocalBoxFuture<'_, Result<ListPage, RequestError>> {
         async { Err(RequestError::NotFormed) }.boxed_local()
+    }
+
+    fn transfer(
+        &self,
+        _: TransferRequest,
+    ) -> LocalBoxFuture<'_, Result<TransferOutcome, TransferError>> {
+        Box::pin(async { Ok(TransferOutcome::NoSource) })
     }
 
     fn state(&self, _: Node, _: Instant) -> LocalBoxFuture<'_, Option<String>> {

@@ -1,5 +1,9 @@
 //! Unsupported Redis commands, each with the reason and an alternative.
 
+/// The refusal of subscriptions to keyspace notifications, and of their setting.
+pub(super) const KEYSPACE_EVENTS: &str = "ERR keyspace notifications are not supported: no node sees the \
+     changes of all keys. try: PUBLISH after each write, or watch a key over HTTP";
+
 /// Groups of commands, and why they are refused.
 const GROUPS: &[(&str, &str)] = &[
     (
@@ -18,6 +22,10 @@ const GROUPS: &[(&str, &str)] = &[
          Kvasir has none. try: a message queue or a leader-based database",
     ),
     (
+        "hexpire hpexpire hexpireat hpexpireat hexpiretime hpexpiretime httl hpttl hpersist hgetex hsetex",
+        "a TTL belongs to a whole key. try: EXPIRE, with a key for each field",
+    ),
+    (
         "fcall fcall_ro function",
         "Kvasir has no function libraries. try: EVAL with a script on one key",
     ),
@@ -26,7 +34,7 @@ const GROUPS: &[(&str, &str)] = &[
         "sharded Pub/Sub belongs to Redis Cluster. try: SUBSCRIBE and PUBLISH, which reach only nodes with subscribers",
     ),
     (
-        "move swapdb msetnx lcs sort sort_ro smove sinterstore sunionstore sdiffstore",
+        "move swapdb lcs sort sort_ro smove sinterstore sunionstore sdiffstore",
         "Kvasir has no atomic multi-key operations. try: read and write the keys separately",
     ),
     (
@@ -45,13 +53,28 @@ const GROUPS: &[(&str, &str)] = &[
     ),
 ];
 
+/// A listed command in lower case, and why it is refused.
+fn find(name: &[u8]) -> Option<(&'static str, &'static str)> {
+    GROUPS.iter().find_map(|(names, why)| {
+        let mut names = names.split_whitespace();
+        names.find(|one| name.eq_ignore_ascii_case(one.as_bytes())).map(|one| (one, *why))
+    })
+}
+
+/// The name of a listed command, in lower case.
+pub(super) fn name(name: &[u8]) -> Option<&'static str> {
+    find(name).map(|(name, _)| name)
+}
+
 /// What a client is told of a command that is not here.
 pub fn why(name: &[u8]) -> String {
-    let shown = String::from_utf8_lossy(&name[..name.len().min(64)]).into_owned();
-    let small = shown.to_ascii_lowercase();
-    let group = GROUPS.iter().find(|(names, _)| names.split_whitespace().any(|one| one == small));
-    match group {
-        Some((_, why)) => format!("ERR {} is not supported: {why}", small.to_ascii_uppercase()),
-        None => format!("ERR unknown command '{shown}'"),
+    match find(name) {
+        Some((name, why)) => format!("ERR {} is not supported: {why}", name.to_ascii_uppercase()),
+        None => {
+            format!(
+                "ERR unknown command '{}'",
+                String::from_utf8_lossy(&name[..name.len().min(64)])
+            )
+        }
     }
 }

@@ -14,6 +14,14 @@ pub struct Watch {
     pub fingerprint: Bytes,
 }
 
+/// What the `WATCH` commands that failed on a connection were for.
+#[derive(PartialEq)]
+pub enum FailedWatch {
+    /// A key of a database. Watching it successfully makes up for the failure.
+    Key(u8, Bytes),
+    SeveralKeys,
+}
+
 /// The refusal of a second key.
 pub fn second_key() -> Answer {
     Answer::Error(

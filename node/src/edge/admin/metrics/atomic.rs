@@ -40,7 +40,7 @@ impl Page {
             ),
             (
                 "lease_fallbacks",
-                "Times an owner did not grant a key's lease in time.",
+                "Times a key's lease was not granted in time, or was taken from its holder.",
                 &metrics.lease_fallbacks,
             ),
             (

@@ -88,6 +88,12 @@ impl Page {
         self.counter("redis_commands_total", help, read(&redis.commands));
         let help = "Redis commands that returned an error.";
         self.counter("redis_errors_total", help, read(&redis.errors));
+        let totals = redis.refusals.totals().into_iter();
+        let labels = totals.map(|((name, why), n)| ([("command", name), ("reason", why)], n));
+        let labels = Vec::from_iter(labels);
+        let rows: Vec<(Labels<'_>, u64)> = labels.iter().map(|(l, n)| (&l[..], *n)).collect();
+        let help = "Redis commands refused as unsupported or beyond a limit.";
+        self.counters("redis_refusals_total", help, &rows);
     }
 
     fn latencies(&mut self, series: &[Series<'_>]) {

@@ -39,7 +39,9 @@ use crate::coordinator::{
     Acks, Coordinator, DeleteOutcome, DeleteRequest, Durability, GetOutcome, GetRequest,
     KeysRequest, PutOutcome, PutRequest, RequestError, Showing, Tell,
 };
-use crate::coordinator::{ListPage, ListRequest, ListedKey};
+use crate::coordinator::{
+    ListPage, ListRequest, ListedKey, TransferError, TransferOutcome, TransferRequest,
+};
 use crate::edge::access::Access;
 use crate::edge::access::failures::Port;
 use crate::remote::Remote;
@@ -215,6 +217,13 @@ impl Coordinator for Memory {
     }
 
     /// How many writes there were.
+    fn transfer(
+        &self,
+        _: TransferRequest,
+    ) -> LocalBoxFuture<'_, Result<TransferOutcome, TransferError>> {
+        Box::pin(async { Ok(TransferOutcome::NoSource) })
+    }
+
     fn state(&self, part: Node, _: Instant) -> LocalBoxFuture<'_, Option<String>> {
         async move { Some(format!("{}of{}", self.count.get(), part.index)) }.boxed_local()
     }

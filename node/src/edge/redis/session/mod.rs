@@ -14,12 +14,14 @@ use smallvec::SmallVec;
 use super::auth::{Caller, rights};
 use super::codec::Answer;
 use super::command::{Planned, database, value_too_long};
+use super::order::Sent;
 use super::rename::Transfer;
 use super::reply_buffer::Out;
-use super::run::{Port, Sent};
+use super::run::Port;
+use super::script::QueuedScripts;
 use super::stats::{PipelineStats, key_operation, session_operation};
 use super::table::{Command, Run, find};
-use super::watch::Watch;
+use super::watch::{FailedWatch, Watch};
 use super::{info, unsupported};
 use crate::coordinator::Coordinator;
 use crate::edge::http::body::Taken;
@@ -32,7 +34,7 @@ enum Queued {
     Keys(&'static str, Planned),
     Session(Vec<Bytes>),
     /// Its arguments cannot be: the others of the transaction run.
-    Wrong(Answer),
+    Wrong(&'static str, Answer),
 }
 
 /// A script may have to be fetched first.
@@ -48,7 +50,14 @@ impl Queued {
         match self {
             Self::Keys(_, planned) => key_operation(planned),
             Self::Session(args) => session_operation(&args[0]),
-            Self::Wrong(_) => Operation::Other,
+            Self::Wrong(..) => Operation::Other,
+        }
+    }
+
+    fn name(&self) -> &'static str {
+        match self {
+            Self::Keys(name, _) | Self::Wrong(name, _) => name,
+            Self::Session(args) => find(&args[0]).map_or("", |command| command.name),
         }
     }
 }
@@ -65,7 +74,11 @@ pub struct Session {
     queued_bytes: usize,
     /// A command of the transaction was refused.
     void: bool,
+    queued_scripts: QueuedScripts,
     watch: Option<Watch>,
+    /// Of a `WATCH` that failed. Its client may have sent the transaction already, which must not
+    /// run without its condition.
+    failed_watch: Option<FailedWatch>,
     /// While it has subscriptions.
     pub subscriber: Option<Subscriber>,
     /// The connection is to be closed.
@@ -93,7 +106,9 @@ impl Session {
             queue,
             queued_bytes: 0,
             void: false,
+            queued_scripts: QueuedScripts::default(),
             watch: None,
+            failed_watch: None,
             subscriber: None,
             ends: false,
         }
@@ -107,7 +122,8 @@ impl Session {
         out: &mut Out,
     ) {
         let stats = &mut PipelineStats::start(&port.stats, commands.len());
-        let (mut together, mut published) = (Vec::with_capacity(commands.len()), Vec::new());
+        let mut together = (SmallVec::new(), Vec::with_capacity(commands.len()));
+        let mut published = Vec::new();
         for args in commands {
             let understood = match self.understand(port, &args) {
                 Ok(Understood::Publish) => {
@@ -124,8 +140,9 @@ impl Session {
             let operation = understood.as_ref().map_or(Operation::Other, Queued::operation);
             stats.received(operation, &args);
             match understood {
-                Ok(Queued::Keys(_, planned)) if self.queue.is_none() => {
-                    together.push(match &self.watch {
+                Ok(Queued::Keys(name, planned)) if self.queue.is_none() => {
+                    together.0.push(name);
+                    together.1.push(match &self.watch {
                         Some(watch) => watch.follow(self.database, planned),
                         None => planned,
                     });
@@ -139,7 +156,7 @@ impl Session {
                     answer
                 }
                 (Ok(Queued::Session(args)), None) => self.session(port, &args, stats).await,
-                (Ok(Queued::Wrong(answer)), None) => answer,
+                (Ok(Queued::Wrong(_, answer)), None) => answer,
                 (Ok(Queued::Session(args)), Some(_)) if ends_a_transaction(&args[0]) => {
                     self.session(port, &args, stats).await
                 }
@@ -152,7 +169,7 @@ impl Session {
                 },
                 (Ok(Queued::Keys(..)), None) => unreachable!("taken along above"),
             };
-            stats.completed(operation, &answer);
+            stats.completed_as(args.first().map_or(b"", |name| name), operation, &answer);
             self.say(operation, &answer, out, stats);
             if self.ends {
                 return;
@@ -171,7 +188,7 @@ impl Session {
     ) {
         for published in published.drain(..) {
             let answer = Box::pin(pubsub::receivers(published)).await;
-            stats.completed(Operation::Other, &answer);
+            stats.completed_as(b"publish", Operation::Other, &answer);
             self.say(Operation::Other, &answer, out, stats);
         }
     }
@@ -191,7 +208,7 @@ impl Session {
     async fn run<C: Coordinator + 'static>(
         &self,
         port: &Port<C>,
-        together: &mut Vec<Planned>,
+        (names, together): &mut (SmallVec<[&'static str; 64]>, Vec<Planned>),
         out: &mut Out,
         stats: &mut PipelineStats<'_>,
     ) {
@@ -200,8 +217,8 @@ impl Session {
             let shown = port.shown();
             let answers =
                 port.run(self.database, (std::mem::take(together), Sent::Pipeline), &shown).await;
-            for (operation, answer) in operations.into_iter().zip(&answers) {
-                stats.completed(operation, answer);
+            for ((name, operation), answer) in names.drain(..).zip(operations).zip(&answers) {
+                stats.completed_as(name.as_bytes(), operation, answer);
                 self.say(operation, answer, out, stats);
             }
         }
@@ -227,7 +244,7 @@ impl Session {
                     self.may(port, command.name, &planned)?;
                     Queued::Keys(command.name, planned)
                 }
-                Err(answer) => Queued::Wrong(answer),
+                Err(answer) => Queued::Wrong(command.name, answer),
             },
             Run::Script => return Ok(Understood::Script(command.name)),
             Run::Publish if self.queue.is_none() => return Ok(Understood::Publish),
@@ -247,10 +264,10 @@ impl Session {
             self.caller.may(&port.access, command, (self.database, Rights::READ))?;
         }
         let may_write = is_open || self.caller.may_write(&port.access, self.database);
-        Ok(port
-            .eval(command, args, may_write)
-            .await
-            .map_or_else(Queued::Wrong, |planned| Queued::Keys(command, planned)))
+        Ok(match port.eval((command, args), may_write, &self.queued_scripts).await {
+            Ok(planned) => Queued::Keys(command, planned),
+            Err(answer) => Queued::Wrong(command, answer),
+        })
     }
 
     fn may<C: Coordinator + 'static>(
@@ -299,7 +316,7 @@ impl Session {
                 (self.queue, self.queued_bytes, self.void) = (Some(Vec::new()), 0, false);
                 Answer::OK
             }
-            b"DISCARD" => match self.queue.take() {
+            b"DISCARD" => match self.take_queue() {
                 Some(_) => self.unwatch(),
                 None => error("ERR DISCARD without MULTI"),
             },
@@ -319,22 +336,17 @@ impl Session {
                 return port.keys(self.database, &args[1]).await.unwrap_or_else(|error| error);
             }
             b"DBSIZE" => return port.size(self.database).await.unwrap_or_else(|error| error),
-            b"FLUSHDB" => return port.flush(self.database).await.unwrap_or_else(|error| error),
+            b"FLUSHDB" => {
+                port.flush(&[self.database], &args[1..]).await.unwrap_or_else(|error| error)
+            }
             b"FLUSHALL" => {
+                let all = 0..DATABASES.len() as u8;
                 // A database that is being restored may not be declared yet.
-                if let Err(error) =
-                    (0..DATABASES.len() as u8).try_for_each(|database| port.unlocked(database))
-                {
+                if let Err(error) = all.clone().try_for_each(|database| port.unlocked(database)) {
                     return error;
                 }
-                for database in
-                    (0..DATABASES.len() as u8).filter(|database| port.is_made(*database))
-                {
-                    if let Err(error) = port.flush(database).await {
-                        return error;
-                    }
-                }
-                Answer::OK
+                let made = Vec::from_iter(all.filter(|database| port.is_made(*database)));
+                port.flush(&made, &args[1..]).await.unwrap_or_else(|error| error)
             }
             b"INFO" => {
                 let (stats, wanted) = (&port.stats, info::is_wanted("keyspace", &args[1..]));

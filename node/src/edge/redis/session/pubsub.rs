@@ -12,6 +12,7 @@ use super::super::codec::Answer;
 use super::super::command::value_too_long;
 use super::super::reply_buffer::Out;
 use super::super::run::Port;
+use super::super::unsupported;
 use super::{Session, error};
 use crate::coordinator::Coordinator;
 use crate::pubsub::{Census, Message, Receipt, Refused, Subscriber, Topic};
@@ -35,6 +36,16 @@ fn name(name: &[u8]) -> Result<Bytes, Answer> {
             Err(error(format!("ERR a channel or pattern is limited to {KEY_MAX_BYTES} bytes")))
         }
     }
+}
+
+/// Whether a subscription is meant for keyspace notifications, and would wait forever.
+fn is_for_keyspace_events(Topic { is_pattern, name }: &Topic) -> bool {
+    let literal = if *is_pattern { crate::glob::beginning(name) } else { name.clone() };
+    // As in `__key*__:*`.
+    let is_open_ended = literal.len() < name.len() && literal.starts_with(b"__key");
+    [b"__keyspace@", b"__keyevent@"].iter().any(|prefix| {
+        literal.starts_with(*prefix) || (is_open_ended && prefix.starts_with(&literal))
+    })
 }
 
 fn confirmation(command: &'static str, name: Option<Bytes>, count: usize) -> Answer {
@@ -129,6 +140,9 @@ impl Session {
         let is_pattern = command.starts_with('p');
         let topics = names.iter().map(|text| Ok(Topic { is_pattern, name: name(text)? }));
         let topics: Vec<Topic> = topics.collect::<Result<_, Answer>>()?;
+        if topics.iter().any(is_for_keyspace_events) {
+            return Err(error(unsupported::KEYSPACE_EVENTS));
+        }
         let mut subscriber =
             self.subscriber.take().unwrap_or_else(|| Subscriber::new(&port.pubsub.hub));
         subscriber.set_readable(self.readable(port));

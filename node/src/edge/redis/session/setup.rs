@@ -13,14 +13,16 @@ const HELLO_FIRST: &str = "NOAUTH HELLO must be called with the client already a
      <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at \
      the same time";
 
+/// ioredis goes on without a password if it finds the second half, which is Redis's wording.
+const NO_PASSWORD: &str = "ERR no password is configured for this port: AUTH <password> called without any \
+     password configured for the default user. try: connect without one";
+
 impl Session {
     pub(super) fn auth(&mut self, access: &Access, words: &[Bytes]) -> Answer {
         let (user, token) = match words {
-            _ if access.is_open() => {
-                return error(
-                    "ERR no password is configured for this port. try: connect without one",
-                );
-            }
+            // As in Redis, where the default user then takes any password.
+            [user, _] if access.is_open() && user == "default" => return Answer::OK,
+            _ if access.is_open() => return error(NO_PASSWORD),
             [token] => (None, token),
             [user, token] => (Some(user), token),
             _ => return error("ERR syntax error"),

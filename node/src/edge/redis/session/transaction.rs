@@ -6,17 +6,22 @@ use bytes::Bytes;
 
 use super::super::codec::Answer;
 use super::super::command::Planned;
-use super::super::run::{Port, Sent, bucket};
+use super::super::order::Sent;
+use super::super::run::{Port, bucket};
+use super::super::script::QueuedScripts;
 use super::super::stats::PipelineStats;
-use super::super::watch::{self, Watch};
+use super::super::watch::{self, FailedWatch, Watch};
 use super::{Queued, Session, error};
 use crate::backpressure::Unread;
 use crate::coordinator::Coordinator;
+use crate::edge::http::body::Taken;
 
 /// Most commands of a transaction.
 const QUEUED_MAX: usize = 1_000_000;
 /// What a word takes beside its bytes, about.
 const WORD_BYTES: usize = 64;
+const WATCH_FAILED: &str = "EXECABORT Transaction discarded because its WATCH failed; nothing was \
+     written. try: WATCH again";
 
 impl Session {
     /// Keeps a command for `EXEC`. A refusal voids the transaction.
@@ -35,12 +40,19 @@ impl Session {
             }
             Some(room) => {
                 queue.push((queued, room));
+                self.queued_scripts.note(args);
                 return Ok(());
             }
             None => port.no_memory("transaction", self.queued_bytes),
         };
         self.void = true;
         Err(error(refusal))
+    }
+
+    /// Closes the open transaction, and returns its commands.
+    pub(super) fn take_queue(&mut self) -> Option<Vec<(Queued, Taken)>> {
+        self.queued_scripts = QueuedScripts::default();
+        self.queue.take()
     }
 
     pub(super) async fn watch<C: Coordinator + 'static>(
@@ -51,6 +63,24 @@ impl Session {
         if self.queue.is_some() {
             return Err(error("ERR WATCH inside MULTI is not allowed"));
         }
+        let watched = self.start_watch(port, keys).await;
+        let this = match keys.iter().all(|key| *key == keys[0]) {
+            true => FailedWatch::Key(self.database, Bytes::copy_from_slice(&keys[0])),
+            false => FailedWatch::SeveralKeys,
+        };
+        self.failed_watch = match (self.failed_watch.take().filter(|old| *old != this), &watched) {
+            (earlier, Ok(_)) => earlier,
+            (None, Err(_)) => Some(this),
+            (Some(_), Err(_)) => Some(FailedWatch::SeveralKeys),
+        };
+        watched
+    }
+
+    async fn start_watch<C: Coordinator + 'static>(
+        &mut self,
+        port: &Port<C>,
+        keys: &[Bytes],
+    ) -> Result<Answer, Answer> {
         let (database, key, read) = (self.database, &keys[0], watch::read(&keys[0])?);
         self.may(port, "watch", &read)?;
         if keys.iter().any(|other| other != key)
@@ -71,31 +101,33 @@ impl Session {
     }
 
     pub(super) fn unwatch(&mut self) -> Answer {
-        self.watch = None;
+        (self.watch, self.failed_watch) = (None, None);
         Answer::OK
     }
 
-    /// Runs a transaction: one write for each key, and nothing that holds several keys together.
+    /// Runs a transaction: one write for each key, in order, but not atomically across keys.
     pub(super) async fn exec<C: Coordinator + 'static>(
         &mut self,
         port: &Port<C>,
         stats: &mut PipelineStats<'_>,
     ) -> Answer {
-        let Some(queue) = self.queue.take() else { return error("ERR EXEC without MULTI") };
-        let watch = self.watch.take();
+        let Some(queue) = self.take_queue() else { return error("ERR EXEC without MULTI") };
+        let (watch, failed_watch) = (self.watch.take(), self.failed_watch.take());
         if self.void {
             return error("EXECABORT Transaction discarded because of previous errors.");
+        } else if failed_watch.is_some() {
+            return error(WATCH_FAILED);
         }
         let (queue, _rooms): (Vec<_>, Vec<_>) = queue.into_iter().unzip();
         let stays = |watch: &Watch, queued: &Queued| match queued {
             Queued::Keys(_, planned) => watch.is_only_key_of(self.database, planned),
             Queued::Session(args) => !reaches_keys(&args[0]),
-            Queued::Wrong(_) => true,
+            Queued::Wrong(..) => true,
         };
         if watch.as_ref().is_some_and(|watch| !queue.iter().all(|queued| stays(watch, queued))) {
             return watch::second_key();
         }
-        let operations: Vec<_> = queue.iter().map(Queued::operation).collect();
+        let labels = Vec::from_iter(queue.iter().map(|one| (one.name(), one.operation())));
         let (mut answers, mut part, shown) = (Vec::new(), Vec::new(), port.shown());
         let mut queue = queue.into_iter();
         loop {
@@ -117,13 +149,13 @@ impl Session {
                 break;
             }
         }
-        for (operation, answer) in operations.into_iter().zip(&answers) {
-            stats.completed(operation, answer);
+        for ((name, operation), answer) in labels.into_iter().zip(&answers) {
+            stats.completed_as(name.as_bytes(), operation, answer);
         }
         Answer::List(answers)
     }
 
-    /// Runs all commands on keys at once, then the others. Fails with the answer of `EXEC` if the watch does.
+    /// Runs the commands on keys, then the others. Fails with the answer of `EXEC` if the watch does.
     async fn exec_part<C: Coordinator + 'static>(
         &mut self,
         port: &Port<C>,
@@ -139,7 +171,7 @@ impl Session {
                     .may(port, command, &planned)
                     .map(|()| together.push(planned))
                     .err()
-                    .map(Queued::Wrong),
+                    .map(|refusal| Queued::Wrong(command, refusal)),
                 other => Some(other),
             }
         }));
@@ -157,7 +189,7 @@ impl Session {
                 Some(Queued::Session(args)) => {
                     Some(Box::pin(self.session(port, &args, stats)).await)
                 }
-                Some(Queued::Wrong(answer)) => Some(answer),
+                Some(Queued::Wrong(_, answer)) => Some(answer),
                 _ => ran.next(),
             });
         }

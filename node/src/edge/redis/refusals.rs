@@ -1,0 +1,110 @@
+//! Counts and logs the commands that Redis would run but Kvasir refuses.
+//!
+//! Some libraries swallow such an error and carry on: a rate limiter admits every request, a cache
+//! serves what it should have invalidated. Only the server can tell the operator.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{table, unsupported};
+
+/// A command is logged at most this often for each reason.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+const LOGGED_CHARS_MAX: usize = 300;
+/// The label of commands that Kvasir does not know, which keeps the number of series bounded.
+const UNKNOWN: &str = "unknown";
+
+/// Words of `ERR` replies, with the reason that they show. Replies of scripts arrive from other
+/// nodes as text, so there is no type to go by.
+const REASONS: [(&str, &str); 9] = [
+    (" is not supported", "unsupported"),
+    (" are not supported", "unsupported"),
+    ("unknown command", "unsupported"),
+    ("unknown subcommand", "unsupported"),
+    ("not allowed from script", "unsupported"),
+    ("need atomic operations", "unsupported"),
+    (" exceed", "limit"),
+    (" is limited to ", "limit"),
+    ("too many keys", "limit"),
+];
+
+/// A command and a reason.
+type Labels = (&'static str, &'static str);
+
+/// The refusals of a node.
+#[derive(Debug, Default)]
+pub struct Refusals(Mutex<BTreeMap<Labels, Count>>);
+
+#[derive(Debug, Default)]
+struct Count {
+    total: u64,
+    logged: Option<Instant>,
+}
+
+/// Why a command was refused; none for errors that Redis gives too, and for temporary ones.
+fn reason(reply: &str) -> Option<&'static str> {
+    match reply.split_once(' ')? {
+        ("CROSSSLOT", _) => Some("several_keys"),
+        ("ERR", _) => REASONS.iter().find(|(words, _)| reply.contains(words)).map(|found| found.1),
+        _ => None,
+    }
+}
+
+impl Refusals {
+    /// Counts the error reply to a command if it is a refusal.
+    pub fn record(&self, name: &[u8], reply: &str) {
+        let Some(reason) = reason(reply) else { return };
+        let known =
+            table::find(name).map(|command| command.name).or_else(|| unsupported::name(name));
+        let command = known.unwrap_or(UNKNOWN);
+        let Some(total) = self.count((command, reason), Instant::now()) else { return };
+        // An unknown word that does not look like a command could be a password.
+        let is_name = || name.iter().all(|byte| byte.is_ascii_alphabetic() || b"._".contains(byte));
+        let shown = if known.is_some() || (name.len() <= 20 && is_name()) { reply } else { "" };
+        let reply: String = shown.chars().take(LOGGED_CHARS_MAX).collect();
+        tracing::warn!(
+            command,
+            reason,
+            total,
+            ?reply,
+            "refused a Redis command; its client may not report this"
+        );
+    }
+
+    /// Returns the new total if it is time to log it.
+    fn count(&self, labels: Labels, now: Instant) -> Option<u64> {
+        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let count = counts.entry(labels).or_default();
+        count.total += 1;
+        let is_due = count.logged.is_none_or(|logged| now >= logged + LOG_INTERVAL);
+        is_due.then(|| {
+            count.logged = Some(now);
+            count.total
+        })
+    }
+
+    /// Each command and reason that has occurred, with its count. There is always at least one.
+    pub fn totals(&self) -> Vec<(Labels, u64)> {
+        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        counts.entry((UNKNOWN, "unsupported")).or_default();
+        counts.iter().map(|(labels, count)| (*labels, count.total)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_are_logged_once_a_minute_for_each_command() {
+        let (refusals, start) = (Refusals::default(), Instant::now());
+        let count = |command, seconds| {
+            refusals.count((command, "unsupported"), start + Duration::from_secs(seconds))
+        };
+        let logged = [count("zadd", 0), count("zadd", 59), count("lpush", 59), count("zadd", 60)];
+        assert_eq!(logged, [Some(1), None, Some(1), Some(3)]);
+    }
+}

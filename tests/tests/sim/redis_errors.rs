@@ -1,0 +1,120 @@
+//! Errors of the Redis port say what was stored, and operators can see the refusals.
+
+use hyper::Method;
+use kvasir_tests::sim::run;
+
+use crate::database::{Database, wait};
+use crate::redis_order::cluster;
+
+async fn replies(database: &Database, commands: &str) -> Vec<String> {
+    database.pipeline(0, &Vec::from_iter(commands.split("; ").map(String::from))).await
+}
+
+/// The sum of the refusals whose labels begin with `labels`.
+async fn refusals(database: &Database, labels: &str) -> f64 {
+    let page = database.admin(0, Method::GET, "/metrics", None).await.expect("a page").text();
+    let prefix = format!("kvasir_redis_refusals_total{labels}");
+    let lines = page.lines().filter(|line| line.starts_with(&prefix));
+    lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+}
+
+#[test]
+fn flush_that_has_deleted_keys_never_says_tryagain() {
+    run(async {
+        let database = cluster(1).await;
+        let strict = r#"{"mode": "redis", "sloppy": false}"#;
+        database.json(0, Method::PUT, "/v1/buckets/redis-0", strict).await;
+        for command in ["FLUSHDB", "FLUSHALL"] {
+            let mut partial = 0;
+            // The cut comes at different points of the flush.
+            for delay_ms in (0..200).step_by(20) {
+                database.each(0, 200, "SET key# 1").await;
+                let cut = async {
+                    tokio::time::sleep(std::time::Duration::from_millis(delay_ms)).await;
+                    database.split(&[3, 4]);
+                };
+                let (reply, ()) = tokio::join!(database.ask(0, command), cut);
+                database.heal();
+                wait(20).await;
+                match &database.ask(0, "DBSIZE").await[..] {
+                    "200" => assert!(reply.starts_with('-'), "{reply}"),
+                    "0" => assert!(!reply.starts_with("-TRYAGAIN"), "{reply}"),
+                    _ => {
+                        assert!(reply.starts_with("-UNKNOWN"), "{reply}");
+                        partial += 1;
+                    }
+                }
+            }
+            assert!(partial > 0, "{command} was never interrupted");
+        }
+        assert_eq!(database.ask(0, "FLUSHDB 1").await, "-ERR syntax error");
+    });
+}
+
+#[test]
+fn watch_that_failed_discards_its_transaction() {
+    run(async {
+        let database = cluster(2).await;
+        for watch in ["WATCH a b", "WATCH a; WATCH b", "WATCH a b; WATCH a"] {
+            let replies =
+                replies(&database, &format!("{watch}; MULTI; SET a 1; EXEC; GET a")).await;
+            let [.., exec, value] = &replies[..] else { panic!("{replies:?}") };
+            assert!(exec.starts_with("-EXECABORT") && value.is_empty(), "{watch}: {replies:?}");
+        }
+        for end in ["UNWATCH", "MULTI; DISCARD", "MULTI; EXEC", "RESET"] {
+            let replies =
+                replies(&database, &format!("WATCH a b; {end}; MULTI; SET a 1; EXEC")).await;
+            assert_eq!(replies.last().unwrap(), "OK", "{end}: {replies:?}");
+        }
+    });
+}
+
+#[test]
+fn refusals_are_counted_by_command_and_reason() {
+    run(async {
+        let database = cluster(3).await;
+        let large = format!("SADD s {}", "m".repeat(1 << 20));
+        for (commands, command, reason) in [
+            ("ZADD z 1 a", "zadd", "unsupported"),
+            ("MULTI; LPUSH l a; EXEC", "lpush", "unsupported"),
+            ("MULTI; MSETNX a 1 b 2; EXEC", "msetnx", "unsupported"),
+            ("NOSUCH a", "unknown", "unsupported"),
+            ("EVAL return(1) 2 a b", "eval", "several_keys"),
+            ("WATCH a b", "watch", "several_keys"),
+            ("EVAL return(redis.call('SCAN',0)) 0", "eval", "unsupported"),
+            ("SUBSCRIBE __keyevent@0__:expired", "subscribe", "unsupported"),
+            ("PSUBSCRIBE __key*__:*", "psubscribe", "unsupported"),
+            (&large, "sadd", "limit"),
+        ] {
+            let name = format!(r#"{{command="{command}",reason="{reason}"}}"#);
+            let before = refusals(&database, &name).await;
+            let replies = replies(&database, commands).await;
+            assert_eq!(
+                refusals(&database, &name).await,
+                before + 1.0,
+                "{commands:.40}: {replies:?}"
+            );
+        }
+        let before = refusals(&database, "").await;
+        let ordinary =
+            "SET a x; INCR a; HGET a f; RENAME none b; SET a; EVALSHA 00 0; PSUBSCRIBE *";
+        replies(&database, ordinary).await;
+        assert_eq!(refusals(&database, "").await, before);
+    });
+}
+
+#[test]
+fn commands_that_libraries_send_work_as_in_redis() {
+    run(async {
+        let database = cluster(4).await;
+        assert_eq!(replies(&database, "MSETNX a 1 a 2; MSETNX a 3; GET a").await, ["1", "0", "2"]);
+        let auth = replies(&database, "AUTH old; AUTH default old").await;
+        assert!(auth[0].contains("without any password configured for the default user"));
+        assert_eq!(auth[1], "OK");
+        let sha = database.ask(0, "SCRIPT LOAD return(7)").await;
+        let load = format!("SCRIPT FLUSH; MULTI; SCRIPT LOAD return(7); EVALSHA {sha} 0");
+        let discarded = replies(&database, &format!("{load}; DISCARD; EVALSHA {sha} 0")).await;
+        assert!(discarded[5].starts_with("-NOSCRIPT"), "{discarded:?}");
+        assert_eq!(replies(&database, &format!("{load}; EXEC")).await[4], format!("{sha} 7"));
+    });
+}
