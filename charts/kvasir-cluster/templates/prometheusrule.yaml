@@ -145,6 +145,17 @@ spec:
           annotations:
             summary: 'more than 1% of {{ "{{ $labels.api }}" }} requests to {{ $cluster }} are failing'
             description: 'See `kvasir_problems_total` by `code` for the cause.'
+        # A series appears with its first refusal, which increase() would miss. Clients and exporters probe with the commands that are left out.
+        - alert: KvasirRedisRefusals
+          expr: |-
+            sum by (command, reason) (increase(kvasir_redis_refusals_total{ {{- $series }},command!~"acl|client|config|latency|module|slowlog"}[1h]) > 0 or (kvasir_redis_refusals_total{ {{- $series }},command!~"acl|client|config|latency|module|slowlog"} > 0 unless kvasir_redis_refusals_total{ {{- $series }}} offset 1h))
+          for: 0m
+          labels:
+            severity: warning
+            cluster: {{ $cluster | quote }}
+          annotations:
+            summary: '{{ $cluster }} refuses the Redis command {{ "{{ $labels.command }}" }}: {{ "{{ $labels.reason }}" }}'
+            description: 'Some libraries hide this error, and then serve stale data or stop limiting. The pod log has the reply; find the application that sends the command.'
         - alert: KvasirSlow
           expr: |-
             histogram_quantile(0.99, sum by (le, api, op) (rate(kvasir_request_duration_seconds_bucket{ {{- $series }},op=~"get|put|delete"}[5m]))) > 1

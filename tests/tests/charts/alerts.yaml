@@ -40,6 +40,19 @@ tests:
       - {series: 'kvasir_disk_size_bytes{namespace="ns",kvasir_dev_cluster="demo",pod="a"}', values: '100000000000x120'}
     promql_expr_test:
       - {expr: 'count by (alertname, alertstate) (ALERTS)', eval_time: 2h, exp_samples: [{labels: '{alertname="KvasirStorageFailed", alertstate="firing"}', value: 1}]}
+  - name: Redis commands that are refused once or often, beside old refusals and the probes of clients
+    interval: 1m
+    input_series:
+      - {series: 'kvasir_redis_refusals_total{namespace="ns",kvasir_dev_cluster="demo",pod="a",command="eval",reason="several_keys"}', values: '0+5x120'}
+      - {series: 'kvasir_redis_refusals_total{namespace="ns",kvasir_dev_cluster="demo",pod="a",command="zadd",reason="unsupported"}', values: '_x100 1x20'}
+      - {series: 'kvasir_redis_refusals_total{namespace="ns",kvasir_dev_cluster="demo",pod="a",command="sadd",reason="limit"}', values: '7x120'}
+      - {series: 'kvasir_redis_refusals_total{namespace="ns",kvasir_dev_cluster="demo",pod="a",command="client",reason="unsupported"}', values: '0+5x120'}
+    promql_expr_test:
+      - expr: 'count by (alertname, command) (ALERTS{alertstate="firing",command!=""})'
+        eval_time: 2h
+        exp_samples:
+          - {labels: '{alertname="KvasirRedisRefusals", command="eval"}', value: 1}
+          - {labels: '{alertname="KvasirRedisRefusals", command="zadd"}', value: 1}
   - name: a reclaim backlog that grows
     interval: 1m
     input_series:
