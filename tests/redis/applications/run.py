@@ -14,6 +14,7 @@ import subprocess
 import sys
 import tempfile
 import time
+import urllib.request
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -21,7 +22,7 @@ HERE = Path(__file__).resolve().parent
 PAGE = HERE.parents[2] / "docs/reference/redis-libraries.md"
 # Seconds. Only a scenario that hangs takes that long.
 PATIENCE = 180
-WORKS, LOUD, WRONG = "works", "fails loudly", "SILENTLY WRONG"
+WORKS, LOUD, HIDDEN, WRONG = "works", "fails loudly", "hides a refusal", "SILENTLY WRONG"
 
 
 def uses(tools):
@@ -38,6 +39,9 @@ def uses(tools):
         "keyv": ("node keyv", [*stores, "keyv"]),
         "symfony": ("debian php-symfony-cache", [*php, "symfony"]),
         "symfony-tags": ("debian php-symfony-cache", [*php, "symfony_tags"]),
+        "cashews": ("python cashews", [tools / "python/bin/python", HERE / "python/tags.py"]),
+        "gateway": ("java spring-cloud-gateway-server-webflux", [*java, HERE / "java/Gateway.java"]),
+        "redisson": ("java redisson", [*java, HERE / "java/RedissonLock.java"]),
         "flask-session": ("python flask_session", [*web, "flask_session"]),
         "connect-redis": ("node connect-redis", [*stores, "current"]),
         "node-redis-4": ("node redis-4", [*stores, "old"]),
@@ -84,9 +88,21 @@ def version(tools, package):
 
 
 def documented():
-    """For each name: the version, and the start of the error if the page says that it does not work."""
-    rows = re.findall(r"^\|[^|]+\| (\S+) \| (?:yes \||no \| `([^`]+)`)[^|]*\| `(\S+)` \|$", PAGE.read_text(), re.MULTILINE)
-    return {name: (release, error) for release, error, name in rows}
+    """For each name: the version, and if it does not work, the start of the error or the labels of the hidden refusal."""
+    outcome = r"(?:yes \||no \| `([^`]+)`|`(\w+)`, `(\w+)` \|)"
+    rows = re.findall(rf"^\|[^|]+\| (\S+) \| {outcome}[^|]*\| `(\S+)` \|$", PAGE.read_text(), re.MULTILINE)
+    labels = '{{command="{}",reason="{}"}}'.format
+    return {name: (release, error, command and labels(command, reason)) for release, error, command, reason, name in rows}
+
+
+def refusals(ports, labels):
+    """Sums a series of kvasir_redis_refusals_total over the nodes with these Redis ports."""
+    opener, total = urllib.request.build_opener(urllib.request.ProxyHandler({})), 0
+    for port in ports:
+        with opener.open(f"http://127.0.0.1:{port - 100}/metrics", timeout=PATIENCE) as page:
+            lines = page.read().decode().splitlines()
+        total += sum(float(line.split()[1]) for line in lines if line.startswith(f"kvasir_redis_refusals_total{labels}"))
+    return total
 
 
 def request(port, command):
@@ -165,11 +181,14 @@ def main():
                 continue
             if (reply := request(ports[0], "FLUSHALL")) != "+OK":
                 sys.exit(f"FLUSHALL before {name}: {reply}")
-            (release, error), installed, began = page[name], version(arguments.tools, package), time.monotonic()
+            (release, error, hidden), installed, began = page[name], version(arguments.tools, package), time.monotonic()
+            expected = WORKS if arguments.redis else HIDDEN if hidden else LOUD if error else WORKS
+            counted = expected == HIDDEN and refusals(ports, hidden)
             outcome, output = run([*command, *map(str, ports)], error, arguments.tools)
-            print(f"{name:22} {installed:8} {outcome:15}{time.monotonic() - began:5.1f} s", flush=True)
+            if (outcome, expected) == (WRONG, HIDDEN) and refusals(ports, hidden) > counted:
+                outcome = HIDDEN
+            print(f"{name:22} {installed:8} {outcome:16}{time.monotonic() - began:5.1f} s", flush=True)
             outcomes.append(outcome)
-            expected = LOUD if error and not arguments.redis else WORKS
             if outcome != expected:
                 problems.append(f"{name}: {outcome}, expected: {expected}" + f" with `{error}`" * (expected == LOUD))
             if installed != release:

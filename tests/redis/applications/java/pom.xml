@@ -15,6 +15,16 @@
       <artifactId>lettuce-core</artifactId>
       <version>7.9.0.RELEASE</version>
     </dependency>
+    <dependency>
+      <groupId>org.springframework.cloud</groupId>
+      <artifactId>spring-cloud-gateway-server-webflux</artifactId>
+      <version>5.1.0</version>
+    </dependency>
+    <dependency>
+      <groupId>org.redisson</groupId>
+      <artifactId>redisson</artifactId>
+      <version>4.8.0</version>
+    </dependency>
   </dependencies>
   <build>
     <plugins>

@@ -1,0 +1,23 @@
+"""cashews invalidates a tag with more entries than fit into one set. Arguments: the ports."""
+
+import asyncio
+import sys
+
+from cashews import Cache
+
+NAMES = [f"page:{number:0185}" for number in range(6000)]
+
+
+async def main(ports):
+    writer, reader = Cache(), Cache()
+    for cache, port in zip((writer, reader), ports):
+        cache.setup(f"redis://127.0.0.1:{port}", socket_timeout=10)
+    for start in range(0, len(NAMES), 8):
+        await asyncio.gather(*(writer.set(name, "old", expire=600, tags=["shop"]) for name in NAMES[start : start + 8]))
+    assert await reader.get(NAMES[0]) == "old"
+    await writer.delete_tags("shop")
+    stale = sum(value is not None for value in await reader.get_many(*NAMES))
+    assert not stale, f"{stale} entries are still served"
+
+
+asyncio.run(main(sys.argv[1:]))
