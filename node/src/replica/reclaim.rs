@@ -33,6 +33,8 @@ pub struct Holder {
     boot: u64,
     /// Sets erased since the start.
     pub erased: AtomicU64,
+    /// Expired records turned into plain tombstones since the start.
+    pub stripped: AtomicU64,
     /// Rows dropped from contexts since the start.
     pub folded: AtomicU64,
 }
@@ -41,7 +43,7 @@ impl Holder {
     /// `boot` is this start of the node.
     pub fn new(replica: Arc<Replica>, boot: u64) -> Self {
         let count = || AtomicU64::new(0);
-        Self { replica, boot, erased: count(), folded: count() }
+        Self { replica, boot, erased: count(), stripped: count(), folded: count() }
     }
 
     fn term(&self) -> Term {
@@ -63,6 +65,7 @@ impl Holder {
             }
             Ask::Agree { items, .. } => self.agree(view, partition, items).await,
             Ask::Erase { items } => self.erase(view, partition, items).await,
+            Ask::Strip { items } => self.strip(view, partition, items).await,
             Ask::Tag => Say::Tag(self.replica.minter().tag()),
         }
     }
@@ -116,6 +119,25 @@ impl Holder {
             count.fetch_add(by, Ordering::Relaxed);
         }
         Say::Erased { erased }
+    }
+
+    /// The log is not waited for: after a crash the owners differ, and no erasure is confirmed until they are equal again.
+    async fn strip(&self, view: &View, partition: Partition, items: Vec<Item>) -> Say {
+        let strip = |key: TableKey, goes: Goes| async move {
+            let Goes::Set(digest) = goes else { return false };
+            let update = self.replica.store().update(&key, Durability::Periodic, move |old| {
+                match old.filter(|old| is(old, digest)).and_then(|old| Record::decode(old).ok()) {
+                    Some(old) => (put(&Record { set: old.set.stripped(), ..old }), true),
+                    None => (Change::Keep, false),
+                }
+            });
+            let failed = |error: &_| tracing::warn!(%error, "cannot strip an expired record");
+            update.await.inspect_err(failed).is_ok_and(|stripped| stripped.out)
+        };
+        let done = self.each((view, partition), items, strip).await;
+        let stripped = done.into_iter().filter(|done| *done).count() as u64;
+        self.stripped.fetch_add(stripped, Ordering::Relaxed);
+        Say::Erased { erased: stripped }
     }
 
     /// Does something about each key of the partition, some at once, in order; false for others.

@@ -156,6 +156,12 @@ impl Sim {
         inside.map(|shared| shared.holder.erased.load(Ordering::Relaxed)).sum()
     }
 
+    /// Records that a running host has stripped, and those that it has erased.
+    pub fn reclaimed(&self, host: usize) -> [u64; 2] {
+        let shared = self.hosts[host].inside.borrow().upgrade().expect("the host runs");
+        [&shared.holder.stripped, &shared.holder.erased].map(|count| count.load(Ordering::Relaxed))
+    }
+
     /// Rows that reclaim dropped from contexts, counted as [`Self::erased`] is.
     pub fn folded(&self) -> u64 {
         let inside = self.hosts.iter().filter_map(|host| host.inside.borrow().upgrade());

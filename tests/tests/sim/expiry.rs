@@ -1,9 +1,14 @@
-//! Expired values are freed while a member is down, and a TTL that was extended elsewhere keeps its value.
+//! Expired values are freed while a member is down, a TTL that was extended elsewhere keeps its value, and erasing an expired
+//! key does not affect its next use.
 
+use std::time::Duration;
+
+use futures_util::future::join_all;
 use hyper::Method;
 use kvasir::planted::{Bug, Planted};
 use kvasir_storage::disk::memory::Crash;
-use kvasir_tests::sim::run;
+use kvasir_tests::sim::{Conditions, run};
+use tokio::time::{Instant, sleep};
 
 use crate::database::{Database, wait};
 
@@ -67,4 +72,75 @@ fn a_ttl_that_was_extended_on_other_replicas_keeps_its_value() {
         })
     };
     assert_eq!([Planted::default(), Planted::bug(Bug::TtlAlone)].map(read), ["value", ""]);
+}
+
+/// The first write of a key, the one after its expiry, and a read with its reply.
+const REUSES: [(&str, &str, &str, &str); 5] = [
+    ("SET k# 100", "INCR k#", "GET k#", "1"),
+    ("SET k# 100", "INCR k#; EXPIRE k# 600", "GET k#", "1"),
+    ("HSET k# f 100", "HINCRBY k# f 1", "HGETALL k#", "f 1"),
+    ("HINCRBY k# old 100", "HSET k# new 1; EXPIRE k# 600", "HGETALL k#", "new 1"),
+    ("SADD k# old", "SADD k# new; EXPIRE k# 600", "SMEMBERS k#", "new"),
+];
+
+/// Expired keys are written again just when node 2 has taken a step of reclaim: 0 is stripping, 1
+/// erasing. If it `crashes` then, it loses that step. Returns the keys that read wrongly in the end.
+fn reuse_during_reclaim(
+    atomic: &str,
+    (step, crashes): (usize, bool),
+    planted: Planted,
+) -> Vec<String> {
+    async fn send(db: &Database, host: usize, key: usize, commands: &str) -> String {
+        let commands = commands.replace('#', &key.to_string());
+        db.pipeline(host, &Vec::from_iter(commands.split("; ").map(String::from))).await.concat()
+    }
+    let keys = || (0..60).map(|key| (key, REUSES[key % REUSES.len()]));
+    run(async {
+        let mut db = Database::new(6, (3, 3), FAST, planted).await;
+        let settings = format!(r#"{{"mode": "redis", "atomic": "{atomic}"}}"#);
+        db.json(0, Method::PUT, "/v1/buckets/redis-0", &settings).await;
+        for (key, (first, ..)) in keys() {
+            send(&db, 0, key, &format!("{first}; PEXPIRE k# 2000")).await;
+        }
+        // Slow links keep the owners' steps apart.
+        db.weather.set(Conditions { delay_ms: 60, ..Conditions::default() });
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while db.reclaimed(2)[step] == 0 {
+            assert!(Instant::now() < deadline, "reclaim never took step {step}");
+            sleep(Duration::from_millis(10)).await;
+        }
+        if crashes {
+            db.crash(2, Crash::DropAll).await;
+            wait(1).await;
+        }
+        let reuse = async |(key, (_, second, ..)): (usize, (_, &str, _, _))| {
+            sleep(Duration::from_millis(10 * key as u64)).await;
+            let replies = send(&db, key % 2, key, second).await;
+            assert!(replies == "1" || replies == "11", "{second}: {replies}");
+        };
+        join_all(keys().map(reuse)).await;
+        if crashes {
+            db.start(2);
+        }
+        wait(20).await;
+        let mut wrong = Vec::new();
+        for (key, (_, second, read, expected)) in keys() {
+            let found = send(&db, 2, key, read).await;
+            wrong.extend((found != expected).then(|| format!("k{key} after {second}: {found:?}")));
+        }
+        wrong
+    })
+}
+
+#[test]
+fn expired_key_that_is_reused_while_it_is_erased_holds_only_the_new_write() {
+    let [stripped, erased] = [0, 1];
+    for atomic in ["off", "conditional", "all"] {
+        for moment in [(stripped, true), (erased, false), (erased, true)] {
+            let wrong = reuse_during_reclaim(atomic, moment, Planted::default());
+            assert_eq!(wrong, [""; 0], "atomic={atomic}, {moment:?}");
+        }
+    }
+    let planted = Planted::bug(Bug::EraseExpired);
+    assert_ne!(reuse_during_reclaim("conditional", (erased, true), planted), [""; 0]);
 }

@@ -75,6 +75,11 @@ pub enum Ask {
     },
     /// Under which tag do you write now? Rows of it do not go.
     Tag,
+    /// All owners still held these when they were due: strip what is still exactly these. Since 0.8.
+    Strip {
+        /// The sets.
+        items: Vec<Item>,
+    },
 }
 
 /// What another owner answers.
@@ -94,7 +99,7 @@ pub enum Say {
         /// In the order of the question.
         agrees: Vec<bool>,
     },
-    /// To [`Ask::Erase`].
+    /// To [`Ask::Erase`] and [`Ask::Strip`].
     Erased {
         /// How many were erased now.
         erased: u64,

@@ -30,6 +30,8 @@
 //!   equal. Three generations
 //!   after the last confirmation, and after the last copy that could hold an older value, every member having told
 //!   so, all owners agree to show the sets to nobody any more, and then erase what is still exactly that.
+//! - **Stripping** (`version/expiry.rs`): an expired key of a Redis database goes through all this twice. The first time,
+//!   owners replace it by a plain tombstone instead of hiding and erasing it.
 //! - **Rows of ended writers** (`version/prune.rs`): every start of a node that writes a key leaves a row in its
 //!   context. A row whose writes were all superseded only keeps late carriers of them out, as a tombstone does, so
 //!   it goes by the same confirmations, generations and reports, once a key has eight of them. Owners confirm that

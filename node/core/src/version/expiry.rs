@@ -37,10 +37,22 @@ impl SiblingSet {
         changed
     }
 
-    /// Whether only the key's TTL hides fields, members or increments. Erasing such a record is not enough: at an owner that
-    /// misses the erase, the next write of a TTL or tombstone would show them again.
-    pub fn has_expired_parts(&self, now_ms: u64) -> bool {
-        self.has_parts() && self.sight(now_ms).over_ms.is_some()
+    /// Whether a dead record of a Redis database must be [stripped](Self::stripped) before it is
+    /// erased. Owners erase at different times, and a write that read nothing can merge with the
+    /// record at another. Its TTL would then hide new increments, and a new TTL would show its values.
+    pub fn needs_stripping(&self) -> bool {
+        let is_plain =
+            |one: &Sibling| one.payload == Payload::Tombstone && one.expires_ms.is_none();
+        !self.counts().is_empty() || !self.siblings().values().all(is_plain)
+    }
+
+    /// The plain tombstone that supersedes all of this record: its causal context without entries.
+    /// It needs no new dot, so every owner derives the same, and it changes nothing in a later write.
+    #[must_use]
+    pub fn stripped(&self) -> Self {
+        let bare = Self::from_parts(self.context().clone(), Default::default());
+        let bare = bare.expect("there is no entry to be covered");
+        bare.in_incarnation(self.incarnation()).with_register(self.register().cloned())
     }
 
     /// Whether one of the two has freed a value that the other holds.

@@ -3,7 +3,7 @@
 //! All nodes share one generation; `model_reclaim` shows how they come by it. All owners confirm what is to go, and do so again
 //! in each of three generations. Then each removes it at a time of its own, or never.
 //!
-//! An empty batch deletes expired fields, members and increments before their record is erased.
+//! An expired record goes through this twice: first it is stripped to a plain tombstone, then that is erased.
 
 use kvasir_core::atomic::WINDOW_MAX_MS;
 use kvasir_core::version::{Dot, Record, SiblingSet};
@@ -100,14 +100,6 @@ impl World<'_> {
             true => set.view(slowest_ms).groups.is_empty(),
             false => set.latest(slowest_ms).is_none(),
         };
-        if is_dead && set.has_expired_parts(slowest_ms) && !self.weak(Weakness::EraseExpiredValues)
-        {
-            let node = entry.writers[0];
-            if self.may_begin_batch(node) && self.one_in(20) {
-                self.begin(node, Vec::new(), true);
-            }
-            return None;
-        }
         if is_dead && is_closed && !set.is_empty() {
             let agree = owners().all(|node| node.disk.record.set == *set);
             return agree.then(|| Garbage::Set(set.clone()));
@@ -122,9 +114,14 @@ impl World<'_> {
 
     fn remove(&mut self, node: usize, garbage: &Garbage) {
         let ignores_proposal = self.weak(Weakness::FoldOpenProposal);
+        let strips = !self.family.keeps_siblings && !self.weak(Weakness::EraseExpiredValues);
         let replica = &mut self.nodes[node];
         let mut record = replica.record.clone();
         match garbage {
+            Garbage::Set(set) if record.set == *set && strips && set.needs_stripping() => {
+                replica.put(Record { set: set.stripped(), ..record });
+                self.note(node, "stripped");
+            }
             Garbage::Set(set) if record.set == *set => {
                 replica.put(Record::default());
                 self.note(node, "erased");

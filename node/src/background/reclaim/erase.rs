@@ -1,4 +1,5 @@
-//! Erases the batches that have waited long enough.
+//! Erases the batches that have waited long enough. Expired keys of Redis databases only become plain tombstones, which a
+//! later scan finds.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -29,6 +30,13 @@ pub(super) struct Eraser<'a> {
     pub backlog: &'a RefCell<Backlog>,
     pub metrics: &'a ReclaimMetrics,
     pub planted: Planted,
+}
+
+/// The records of a batch, each with its ring hash.
+#[derive(Default)]
+struct Stored {
+    to_strip: Vec<(u64, Item)>,
+    to_erase: Vec<(u64, Item)>,
 }
 
 impl Eraser<'_> {
@@ -73,8 +81,13 @@ impl Eraser<'_> {
                 return Erased::NotYet;
             }
         };
-        match self.stored(batch).await {
-            Ok(stored) => self.owners.erase(&place, batch.resume(stored), from).await,
+        match self.stored(&place, batch).await {
+            Ok(Stored { to_strip, to_erase }) => {
+                match self.owners.strip(&place, batch.resume(to_strip)).await {
+                    Erased::Done => self.owners.erase(&place, batch.resume(to_erase), from).await,
+                    failed => failed,
+                }
+            }
             Err(ReadError::Overloaded) => Erased::NotYet,
             Err(error) => {
                 tracing::debug!(%error, "cannot read the tombstones of a batch");
@@ -84,19 +97,22 @@ impl Eraser<'_> {
     }
 
     /// The local records under the ring hashes of a batch. Neighbors are read together, and gaps are skipped.
-    async fn stored(&self, batch: &Parked) -> Result<Vec<(u64, Item)>, ReadError> {
+    async fn stored(&self, place: &Place, batch: &Parked) -> Result<Stored, ReadError> {
         let (store, hashes) = (self.owners.replica.store(), Vec::from_iter(batch.hashes()));
         let end = hashes.last().and_then(|last| last.checked_add(1)).map(TableKey::first_of);
-        let (snapshot, mut stored, mut chunks) =
-            (store.snapshot(), Vec::with_capacity(hashes.len()), 0_usize);
+        let (snapshot, mut stored, mut chunks) = (store.snapshot(), Stored::default(), 0_usize);
         let mut from = hashes.first().copied().map(TableKey::first_of);
         while let Some(at) = from {
             let chunk = store.scan(&snapshot, &at, end.as_ref(), CHUNK.0, CHUNK.1).await?;
             let wanted =
                 chunk.entries.iter().filter(|(key, _)| hashes.binary_search(&key.hash()).is_ok());
-            stored.extend(
-                wanted.filter_map(|(key, record)| Some((key.hash(), erasing(key, record)?))),
-            );
+            for (key, record) in wanted {
+                let items = match place.needs_stripping(key, record) {
+                    true if !self.planted.is(Bug::EraseExpired) => &mut stored.to_strip,
+                    _ => &mut stored.to_erase,
+                };
+                items.extend(erasing(key, record).map(|item| (key.hash(), item)));
+            }
             from = chunk.next.and_then(|next| {
                 let hash = hashes.get(hashes.partition_point(|hash| *hash < next.hash()))?;
                 Some(next.max(TableKey::first_of(*hash)))

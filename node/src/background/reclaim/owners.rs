@@ -1,15 +1,16 @@
-//! What the leader of a partition asks of its owners: confirm, agree, erase.
+//! What the leader of a partition asks of its owners: confirm, then strip, or agree and erase.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use kvasir_core::id::NodeId;
-use kvasir_core::reclaim::{Ask, Batch, Item, Report, Say, Why};
-use kvasir_core::ring::{Durability, Partition, SlotState};
-use kvasir_core::version::SiblingSet;
+use kvasir_core::reclaim::{Ask, Batch, Goes, Item, Report, Say, Why};
+use kvasir_core::ring::{Durability, Mode, Partition, SlotState};
+use kvasir_core::version::{Record, SiblingSet};
 use kvasir_storage::TableKey;
 use tokio::time::Instant;
 
@@ -75,6 +76,12 @@ impl Place {
             .collect()
     }
 
+    /// Whether a dead record has to become a plain tombstone before it is erased.
+    pub fn needs_stripping(&self, key: &TableKey, record: &Bytes) -> bool {
+        self.formed.ring.document().settings(key.bucket()).mode == Mode::Redis
+            && Record::decode_shared(record).is_ok_and(|record| record.set.needs_stripping())
+    }
+
     /// The ring hash of an item's key.
     pub fn hash(&self, item: &Item) -> u64 {
         self.formed.ring.locate(&item.bucket, &item.key).0
@@ -112,6 +119,30 @@ impl Owners {
         }
         let ask = || Ask::Erase { items: batch.items().to_vec() };
         // An owner that does not respond keeps its tombstones; they are found again.
+        join_all(place.owners.iter().map(|owner| self.ask(place, *owner, ask()))).await;
+        Erased::Done
+    }
+
+    /// Has the records of a batch that is due stripped, if all owners still hold them: a longer TTL may have arrived from a
+    /// fallback replica since they were confirmed. Nothing is hidden meanwhile, so a write reads what it has to replace.
+    pub async fn strip(&self, place: &Place, mut batch: Batch) -> Erased {
+        let is_record = |item: &Item| matches!(item.goes, Goes::Set(_));
+        batch.keep(&Vec::from_iter(batch.items().iter().map(is_record)));
+        for &owner in &place.owners {
+            if batch.items().is_empty() {
+                return Erased::Done;
+            }
+            let ask = Ask::Confirm { document: batch.document(), items: batch.items().to_vec() };
+            match self.ask(place, owner, ask).await {
+                Some(Say::Confirmed { term, holds, .. }) if batch.term(owner) == Some(term) => {
+                    batch.keep(&holds);
+                }
+                None => return Erased::NotYet,
+                Some(_) => return Erased::Void,
+            }
+        }
+        let ask = || Ask::Strip { items: batch.items().to_vec() };
+        // An owner that misses this gets the tombstones by repair.
         join_all(place.owners.iter().map(|owner| self.ask(place, *owner, ask()))).await;
         Erased::Done
     }

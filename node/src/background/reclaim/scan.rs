@@ -13,7 +13,7 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, stream};
 use kvasir_core::reclaim::batch::{BYTES_MAX, ITEMS_MAX};
 use kvasir_core::reclaim::{Goes, Item, Parked};
-use kvasir_core::ring::{Atomic, Partition};
+use kvasir_core::ring::Partition;
 use kvasir_core::version::{Digest, Dot, Record, Sibling, SiblingSet};
 use kvasir_storage::TableKey;
 use tokio::time::{Instant, sleep};
@@ -36,7 +36,7 @@ const CHUNK: (usize, usize) = (512, 1 << 20);
 /// Rounds of Paxos that a scan runs at once.
 const ROUNDS_MAX: usize = 32;
 
-/// Runs a round of Paxos without commands, which decides an open proposal and deletes what has expired.
+/// Runs a round of Paxos without commands, which decides an open proposal.
 pub type EmptyRound = Box<dyn Fn(TableKey) -> LocalBoxFuture<'static, ()>>;
 
 /// See the module.
@@ -188,11 +188,6 @@ impl Scanner<'_> {
         let amount = Amount { keys: 1, bytes: (key.as_bytes().len() + record.len()) as u64 };
         let found = match age {
             Some(age) if age < self.min_age => None,
-            Some(_) if collects && self.could_revive(place, key, &set) => {
-                scan.rounds.push(key.clone());
-                scan.left_out.add(amount);
-                return true;
-            }
             Some(_) if collects => erasing(key, record).inspect(|_| scan.batched.add(amount)),
             Some(_) => {
                 scan.left_out.add(amount);
@@ -240,12 +235,6 @@ impl Scanner<'_> {
         let since = |sibling: &Sibling| sibling.expires_ms.unwrap_or(sibling.stamp.millis());
         let last = set.siblings().values().map(since).max().unwrap_or(0);
         Some(Duration::from_millis(now.saturating_sub(last)))
-    }
-
-    /// Whether a round must delete a dead record first. Where `atomic` is off, an owner may be too old to take part in one.
-    fn could_revive(&self, place: &Place, key: &TableKey, set: &SiblingSet) -> bool {
-        set.has_expired_parts(self.owners.replica.now_ms())
-            && place.formed.ring.document().settings(key.bucket()).atomic != Atomic::Off
     }
 
     /// The spent entries of a record's context, if there are enough; never those under which the owners write now.

@@ -436,6 +436,8 @@ impl Page {
             self.gauge(&format!("reclaim_{name}"), help, value as f64);
         }
         self.counter("reclaim_erased_total", "Tombstones erased on this node.", reclaim.erased);
+        let help = "Expired Redis keys turned into plain tombstones on this node.";
+        self.counter("reclaim_stripped_total", help, figures.reclaim_stripped);
         let help = "Expired keys whose values this node freed while reclaim was blocked.";
         self.counter("reclaim_freed_total", help, figures.reclaim_freed);
         let help = "Entries of retired writers pruned from causal contexts on this node.";

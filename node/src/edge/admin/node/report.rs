@@ -217,6 +217,7 @@ pub fn figures(shared: &Shared, control: &Control) -> Metrics {
         reclaim: reclaim(shared, control),
         reclaim_void: shared.reclaim.void.load(Relaxed),
         reclaim_freed: shared.reclaim.freed.load(Relaxed),
+        reclaim_stripped: shared.holder.stripped.load(Relaxed),
         usage: shared.replica.total_usage(&shared.views.load()).unwrap_or_default(),
         cleared_records: shared.replica.cleared_records(),
         coordination: shared.coordination.clone(),
