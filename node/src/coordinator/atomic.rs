@@ -70,6 +70,7 @@ fn put(
         set: draft.set().clone(),
         showing: plan.showing(),
         agreed: 0,
+        responders: Default::default(),
         replicas: plan.replicas(),
         now_ms,
     });

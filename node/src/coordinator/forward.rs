@@ -17,7 +17,7 @@ use super::inbox::{Inbox, Response};
 use super::metrics::Metrics;
 use super::outbox::{Envelope, Message};
 use super::plan::Plan;
-use super::request::{KeyOutcome, KeyRequest};
+use super::request::{KeyOutcome, KeyRequest, Responders};
 use super::wire::{Answer, Order};
 use super::worker::{RETRY_PAUSE, Worker};
 use crate::peer::{Operation, Refusal, Reply, encode};
@@ -100,6 +100,12 @@ pub(super) async fn forward(
                     newer = newer.max(Some(epoch));
                 }
                 last_error = Some(error);
+            }
+            Ok(Ok(KeyOutcome::Get(mut read))) => {
+                // The response does not say who took part, but its coordinator did.
+                read.responders =
+                    if as_fallback { Responders::FALLBACK } else { Responders::OWNER };
+                return Ok(Forwarded::Done(KeyOutcome::Get(read)));
             }
             Ok(outcome) => return outcome.map(Forwarded::Done),
             Err(Refusal::Unknown(_)) if writes && Instant::now() >= deadline => {

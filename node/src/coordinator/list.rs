@@ -32,7 +32,7 @@ use tokio::time::Instant;
 
 use super::error::RequestError;
 use super::plan::Plan;
-use super::request::{ListPage, ListRequest, ListedKey, Showing};
+use super::request::{ListPage, ListRequest, ListedKey, Responders, Showing};
 use super::scan::{Found, Scanner};
 use super::worker::Worker;
 use crate::replica::View;
@@ -110,6 +110,7 @@ struct Gathering<'a> {
     agreed: u32,
     replicas: u32,
     standins: u32,
+    owners: u32,
     now_ms: u64,
 }
 
@@ -138,6 +139,7 @@ impl<'a> Gathering<'a> {
             agreed: replicas,
             replicas,
             standins: 0,
+            owners: replicas,
             now_ms: worker.replica.now_ms(),
         })
     }
@@ -190,8 +192,8 @@ impl<'a> Gathering<'a> {
 
     /// Takes the keys that are there, until the page is full, and notes where to go on.
     async fn take(&mut self, plan: &Rc<Plan>, found: Found) -> Result<(), RequestError> {
-        let Found { keys, next, mut sets, answered, standins } = found;
-        self.standins = self.standins.max(standins);
+        let Found { keys, next, mut sets, answered, responders } = found;
+        self.count(responders);
         self.agreed = self.agreed.min(answered);
         let (now_ms, end) = (self.now_ms, self.request.part.range().1);
         let document = plan.formed.ring.document();
@@ -212,17 +214,26 @@ impl<'a> Gathering<'a> {
         let mut filled = stream::iter(filled).buffered(READS);
         let mut place = next.or_else(|| Place::behind_hash(plan.route.partition.range().1));
         while let Some(key) = filled.next().await {
-            let (key, named, set) = key?;
+            let (key, named, value) = key?;
             if self.is_full() {
                 place = Some(key.at);
                 break;
             }
             self.agreed = self.agreed.min(key.agreed);
+            let (set, reread) = value.unzip();
+            if let Some(responders) = reread.flatten() {
+                self.count(responders);
+            }
             self.add(key, named, set);
         }
         self.moved = true;
         self.at = place.filter(|place| place.hash <= end);
         Ok(())
+    }
+
+    fn count(&mut self, responders: Responders) {
+        self.standins = self.standins.max(responders.fallbacks);
+        self.owners = self.owners.min(responders.owners);
     }
 
     fn add(
@@ -253,6 +264,7 @@ impl<'a> Gathering<'a> {
             agreed: self.agreed,
             replicas: self.replicas,
             standins: self.standins,
+            owners: self.owners,
             now_ms: self.now_ms,
         }
     }

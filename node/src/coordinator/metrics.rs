@@ -13,6 +13,8 @@ pub struct Metrics {
     pub read_at_once: AtomicU64,
     /// Reads whose owners did not hold the same.
     pub differing: AtomicU64,
+    /// Reads of a key to which only fallback replicas responded.
+    pub reads_without_owner: AtomicU64,
     /// Sets sent to owners that lacked something of what a read found.
     pub repairs: AtomicU64,
     /// Requests handed to another node.

@@ -18,7 +18,8 @@
 //! batches them with those of all other keys. Another kind of operation needs just these two things.
 //!
 //! `list` walks the ring partition by partition (`scan`), and `state` tells whether a part of it has changed. `survey`
-//! asks all members for their counts, or for a script. `watch` reads a key again whenever an owner says that it has changed.
+//! asks all members for their counts, or for a script. `watch` reads a key again whenever an owner says that it has changed,
+//! and `watch_news` decides whether to tell the client.
 //!
 //! Invariants: a write that fails before it has a dot is *not applied*; after that, any failure is *unknown*. A quorum read
 //! returns only what a quorum holds.
@@ -66,6 +67,7 @@ mod transfer_request;
 mod update;
 mod vote;
 mod watch;
+mod watch_news;
 pub mod wire;
 mod witnesses;
 mod worker;
@@ -99,7 +101,7 @@ impl Coordinator for Worker {
     fn watch(
         &self,
         request: WatchRequest,
-    ) -> LocalBoxFuture<'_, Result<Option<GetOutcome>, RequestError>> {
+    ) -> LocalBoxFuture<'_, Result<WatchOutcome, RequestError>> {
         Box::pin(watch::watch(self, request))
     }
 
@@ -110,7 +112,12 @@ impl Coordinator for Worker {
                 false => request,
             };
             match route::request(self, &KeyRequest::Put(request)).await? {
-                KeyOutcome::Put(outcome) => Ok(outcome),
+                KeyOutcome::Put(mut outcome) => {
+                    if let Some(returned) = &mut outcome.returned {
+                        returned.responders = outcome.acks.responders(returned.replicas);
+                    }
+                    Ok(outcome)
+                }
                 _ => Err(RequestError::mismatch(true)),
             }
         })

@@ -78,6 +78,7 @@ pub(super) async fn put(
             set,
             showing: plan.showing(),
             agreed: acks.count(),
+            responders: Default::default(),
             replicas: plan.replicas(),
             now_ms: worker.replica.now_ms(),
         }

@@ -17,10 +17,11 @@ use super::error::RequestError;
 use super::fetch::{Fetch, Version};
 use super::inbox::{Inbox, Response};
 use super::latency::SLOW;
+use super::metrics::Metrics;
 use super::plan::{Options, Plan};
 use super::quorum::{Alarm, Event, Quorum, Stop, Woken};
 use super::read_repair;
-use super::request::Few;
+use super::request::{Few, Responders};
 use super::worker::Worker;
 use crate::peer::{Offer, Refusal};
 
@@ -34,6 +35,7 @@ pub(super) struct Read {
     pub set: LazySet,
     /// How many of them held exactly that.
     pub agreed: u32,
+    pub responders: Responders,
 }
 
 /// Why an attempt has no result to return.
@@ -58,7 +60,7 @@ pub(super) async fn attempt(
         if plan.reads_locally(options.level)
             && let Some(set) = cached(worker, plan)
         {
-            done(index, Ok(Read { set, agreed: 1 }));
+            done(index, Ok(Read { set, agreed: 1, responders: Responders::OWNER }));
             continue;
         }
         let batch = batch.get_or_insert_with(|| Batch::new(worker, corrupt, plans.len(), options));
@@ -180,7 +182,7 @@ impl<'a> Batch<'a> {
     ) {
         let Some(key) = &mut self.keys[index] else { return };
         let outcome = match step(key, &self.shared).and_then(|()| key.ask(&self.shared)) {
-            Ok(()) if key.quorum.is_reached() => key.outcome(),
+            Ok(()) if key.quorum.is_reached() => key.outcome(self.shared.worker),
             Ok(()) => {
                 let alarm = key.quorum.alarm;
                 self.alarm = Some(self.alarm.map_or(alarm, |other| other.earlier(alarm)));
@@ -302,7 +304,11 @@ impl Key<'_> {
     }
 
     /// Merges the records, once the quorum is reached.
-    fn outcome(&mut self) -> Result<Read, Unfinished> {
+    fn outcome(&mut self, worker: &Worker) -> Result<Read, Unfinished> {
+        let responders = Responders::of(&self.quorum.tally);
+        if responders.owners == 0 {
+            Metrics::count(&worker.metrics.reads_without_owner);
+        }
         let (repair, agreed) = (
             read_repair::is_needed(self.plan, &self.replies),
             self.replies.resolved().count() as u32,
@@ -311,6 +317,7 @@ impl Key<'_> {
             return Ok(Read {
                 set: LazySet::of(set).map_err(|_| Unfinished::Corrupt(*node))?,
                 agreed,
+                responders,
             });
         }
         let mut sets = self.records.iter().map(|(node, set)| {
@@ -324,6 +331,6 @@ impl Key<'_> {
             let found = (set, std::mem::take(&mut self.replies), self.quorum.tally.clone());
             return Err(Unfinished::NeedsRepair(Box::new(found)));
         }
-        Ok(Read { set: LazySet::Decoded(set), agreed })
+        Ok(Read { set: LazySet::Decoded(set), agreed, responders })
     }
 }

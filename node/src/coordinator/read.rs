@@ -12,6 +12,7 @@ use super::plan::{Options, Plan};
 use super::quorum::Stop;
 use super::quorum_read::{self, Read, Unfinished};
 use super::read_repair;
+use super::request::Responders;
 use super::worker::Worker;
 
 /// Reads one key.
@@ -44,7 +45,10 @@ pub(super) async fn finish(
             Unfinished::NeedsRepair(found) => {
                 let (set, replies, tally) = *found;
                 match read_repair::repair(worker, &plan, set, (&replies, &tally), options).await {
-                    Ok((set, agreed)) => return Ok(Read { set: LazySet::Decoded(set), agreed }),
+                    Ok((set, agreed)) => {
+                        let (set, responders) = (LazySet::Decoded(set), Responders::of(&tally));
+                        return Ok(Read { set, agreed, responders });
+                    }
                     Err(stop) => stop,
                 }
             }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use kvasir_core::id::NodeId;
 use kvasir_core::merkle::Node;
-use kvasir_core::quorum::Level;
+use kvasir_core::quorum::{Level, Tally};
 pub use kvasir_core::ring::Durability;
 use kvasir_core::usage::{ClusterUsage, Selection};
 use kvasir_core::version::{Life, Script, Shape, SiblingSet, Step, Told, View, shape};
@@ -160,6 +160,27 @@ pub enum Showing {
     LastWriteWins,
 }
 
+/// How many replicas of each kind took part in a read.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Responders {
+    /// With none, the read says nothing about what was written before the owners became unreachable.
+    pub owners: u32,
+    /// Fallback replicas that were counted in the place of owners.
+    pub fallbacks: u32,
+}
+
+impl Responders {
+    /// One owner alone.
+    pub(super) const OWNER: Self = Self { owners: 1, fallbacks: 0 };
+    /// One fallback replica alone.
+    pub(super) const FALLBACK: Self = Self { owners: 0, fallbacks: 1 };
+
+    pub(super) fn of(tally: &Tally) -> Self {
+        let (owners, fallbacks) = (tally.owner_acks().count(), tally.stand_in_acks().count());
+        Self { owners: owners as u32, fallbacks: fallbacks as u32 }
+    }
+}
+
 /// What a read found, merged over the replicas that answered.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GetOutcome {
@@ -171,6 +192,8 @@ pub struct GetOutcome {
     pub token: Option<String>,
     /// Replicas that hold the merged set, those just repaired not counted.
     pub agreed: u32,
+    /// Whose responses were merged.
+    pub responders: Responders,
     /// Replicas of the key by the cluster document (N).
     pub replicas: u32,
     /// The coordinator's wall clock in Unix milliseconds, by which expiry is judged.
@@ -185,6 +208,15 @@ impl GetOutcome {
             Showing::LastWriteWins => self.set.latest_view(self.now_ms),
         }
     }
+}
+
+/// How a watch ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum WatchOutcome {
+    /// The key holds something that the client has not seen.
+    Changed(GetOutcome),
+    /// No change was found. Who took part in the last read says how much that means.
+    Unchanged { responders: Responders, replicas: u32 },
 }
 
 /// Who acknowledged a write, and what that promises.
@@ -205,6 +237,12 @@ impl Acks {
     /// How many nodes they are.
     pub fn count(&self) -> u32 {
         (self.owners.len() + self.standins.len()) as u32
+    }
+
+    /// For the result that a put returns. Both owners of a moving replica count as one of N.
+    pub(super) fn responders(&self, replicas: u32) -> Responders {
+        let owners = replicas.min(self.owners.len() as u32);
+        Responders { owners, fallbacks: self.standins.len() as u32 }
     }
 }
 
@@ -378,8 +416,17 @@ pub struct ListPage {
     pub replicas: u32,
     /// Most stand-ins that answered in the place of owners, in any partition.
     pub standins: u32,
+    /// The fewest owners that responded, in any partition. See [`Self::lacks_owners`].
+    pub owners: u32,
     /// The coordinator's wall clock in Unix milliseconds, by which expiry was judged.
     pub now_ms: u64,
+}
+
+impl ListPage {
+    /// Whether only fallback replicas responded for some partition, so that its keys are missing.
+    pub fn lacks_owners(&self) -> bool {
+        self.owners == 0
+    }
 }
 
 impl Showing {
@@ -420,12 +467,12 @@ pub trait Interpreter {
 pub trait Coordinator {
     /// Reads one key.
     fn get(&self, request: GetRequest) -> LocalBoxFuture<'_, Result<GetOutcome, RequestError>>;
-    /// Reads one key as soon as it holds something new; none if it does not within the wait.
+    /// Reads one key as soon as it holds something new, or until the wait ends.
     fn watch(
         &self,
         request: WatchRequest,
-    ) -> LocalBoxFuture<'_, Result<Option<GetOutcome>, RequestError>> {
-        Box::pin(async { self.get(request.get).await.map(Some) })
+    ) -> LocalBoxFuture<'_, Result<WatchOutcome, RequestError>> {
+        Box::pin(async { self.get(request.get).await.map(WatchOutcome::Changed) })
     }
     /// Writes one key.
     fn put(&self, request: PutRequest) -> LocalBoxFuture<'_, Result<PutOutcome, RequestError>>;

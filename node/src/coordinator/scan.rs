@@ -19,7 +19,7 @@ use super::error::RequestError;
 use super::inbox::Inbox;
 use super::plan::Plan;
 use super::quorum::{Event, Quorum, Stop};
-use super::request::{GetRequest, ListRequest};
+use super::request::{GetRequest, ListRequest, Responders};
 use super::route;
 use super::worker::Worker;
 use crate::peer::{Refusal, Reply, Request, Scan, Scanned};
@@ -53,8 +53,8 @@ pub(super) struct Found {
     pub sets: BTreeMap<Place, Vec<SiblingSet>>,
     /// How many were counted.
     pub answered: u32,
-    /// How many of these were stand-ins.
-    pub standins: u32,
+    /// How many of these were owners, and how many fallback replicas.
+    pub responders: Responders,
 }
 
 /// What one replica sent: its page, and the sets behind it if they were asked for.
@@ -133,17 +133,17 @@ impl Scanner<'_> {
                 Event::Waiting => source = None,
             }
         }
-        Ok(found(seen, quorum.tally.stand_in_acks().count()))
+        Ok(found(seen, Responders::of(&quorum.tally)))
     }
 
-    /// The set behind a shape: out of what owners sent, else by a read of the key.
+    /// The set behind a shape: out of what owners sent, else by a read of the key, and then who responded to that.
     pub async fn value(
         self,
         key: &Listed,
         sent: &[SiblingSet],
-    ) -> Result<SiblingSet, RequestError> {
+    ) -> Result<(SiblingSet, Option<Responders>), RequestError> {
         if let Some(set) = key.shape.filled(sent) {
-            return Ok(set);
+            return Ok((set, None));
         }
         let (bucket, name) = name::split(&self.request.bucket, &key.at.key)
             .ok_or_else(|| RequestError::mismatch(false))?;
@@ -155,11 +155,12 @@ impl Scanner<'_> {
             sloppy: Some(self.sloppy),
             deadline: self.request.deadline,
         };
-        Ok(route::get(self.worker, request).await?.set)
+        let read = route::get(self.worker, request).await?;
+        Ok((read.set, Some(read.responders)))
     }
 }
 
-fn found(seen: Vec<Seen>, standins: usize) -> Found {
+fn found(seen: Vec<Seen>, responders: Responders) -> Found {
     let answered = seen.len() as u32;
     let (mut pages, mut sets) = (Vec::new(), BTreeMap::<Place, Vec<SiblingSet>>::new());
     for one in seen {
@@ -167,7 +168,7 @@ fn found(seen: Vec<Seen>, standins: usize) -> Found {
         one.sets.into_iter().for_each(|(at, set)| sets.entry(at).or_default().push(set));
     }
     let (keys, next) = merge(pages);
-    Found { keys, next, sets, answered, standins: standins as u32 }
+    Found { keys, next, sets, answered, responders }
 }
 
 impl Worker {

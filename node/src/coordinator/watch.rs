@@ -5,80 +5,48 @@
 //! registrations survives the loss of one. The watcher also starts over when the owners change, fail or restart.
 //!
 //! A notification only says when to read. So a lost one delays the answer until the read at the end of the wait, and nothing
-//! is answered that an ordinary read would not return.
+//! is answered that an ordinary read would not return. A read that only suggests a change, because the replicas that
+//! responded may be behind, is not answered either (`watch_news`).
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kvasir_core::id::NodeId;
-use kvasir_core::version::Context;
+use kvasir_core::version::{Context, SiblingSet};
 use tokio::sync::watch::Receiver;
 use tokio::time::{Instant, timeout_at};
 
-use super::conditions::{Conditions, Tags, Verdict};
 use super::error::RequestError;
+use super::fetch::{Fetch, Version};
 use super::inbox::{Inbox, Response};
 use super::outbox::{Envelope, Message};
 use super::plan::Plan;
-use super::request::{GetOutcome, GetRequest, WatchRequest};
+use super::request::{GetOutcome, GetRequest, WatchOutcome, WatchRequest};
 use super::route;
+use super::watch_news::{News, Seen};
 use super::worker::Worker;
 use crate::peer::{Operation, Refusal, Reply};
 
 /// How long registrations are waited for, and how soon they are tried again if too few succeeded.
 const RETRY: Duration = Duration::from_secs(1);
-
-/// What a client has seen.
-struct Seen {
-    context: Context,
-    /// Whether the client sent the context.
-    has_token: bool,
-    /// An expiry, or the removal of a field, changes what is shown but not the context.
-    shown: Option<(Context, Conditions)>,
-}
-
-impl Seen {
-    fn new(plan: &Plan, request: &WatchRequest) -> Result<Self, RequestError> {
-        let context = plan.context(request.token.as_deref())?;
-        let shown = request.etags.clone().map(|tags| (context.clone(), unless(tags)));
-        Ok(Self { context, has_token: request.token.is_some(), shown })
-    }
-
-    fn is_outdated_by(&mut self, outcome: &GetOutcome) -> bool {
-        let (context, etag) =
-            (outcome.set.context(), outcome.view().etag().map(|etag| etag.to_string()));
-        let by_context = self.has_token || self.shown.is_none();
-        // After a clear, or once the tombstone is erased, no context is left.
-        let is_erased = context.is_empty() && !self.context.is_empty();
-        if by_context && (is_erased || !self.context.includes(context)) {
-            return true;
-        }
-        let Some((then, conditions)) = &self.shown else {
-            self.shown =
-                etag.map(|etag| (context.clone(), unless(Tags::Listed(vec![(etag, false)]))));
-            self.has_token = true;
-            return false;
-        };
-        // A replica that lags shows something else too, but nothing newer.
-        context.includes(then) && conditions.judge(etag.as_deref()) == Verdict::Hold
-    }
-}
-
-fn unless(tags: Tags) -> Conditions {
-    Conditions { if_match: None, if_none_match: Some(tags) }
-}
+/// How long other replicas have to say what they hold.
+const PATIENCE: Duration = Duration::from_millis(500);
 
 /// See [`Coordinator::watch`](super::request::Coordinator::watch).
 pub(super) async fn watch(
     worker: &Worker,
     request: WatchRequest,
-) -> Result<Option<GetOutcome>, RequestError> {
+) -> Result<WatchOutcome, RequestError> {
     let (get, watches, until) = (&request.get, &*worker.watches, Instant::now() + request.wait);
     let timeout = get.deadline.saturating_duration_since(Instant::now());
     let plan = || worker.plan(&get.bucket, &get.key);
-    let (mut seen, mut waiter) = plan()
-        .and_then(|plan| Ok((Seen::new(&plan, &request)?, watches.waiter(plan.key.hash()))))?;
+    let (mut seen, mut waiter) = {
+        let plan = plan()?;
+        let context =
+            request.token.as_deref().map(|token| plan.context(Some(token))).transpose()?;
+        (Seen::new(context, request.etags.clone()), watches.waiter(plan.key.hash()))
+    };
     let mut topology = worker.views.topology();
     loop {
         waiter.woken.mark_unchanged();
@@ -94,16 +62,26 @@ pub(super) async fn watch(
             worker.metrics.watch_reads.fetch_add(1, Relaxed);
             let get = GetRequest { deadline: Instant::now() + timeout, ..get.clone() };
             let outcome = Box::pin(route::get(worker, get)).await?;
-            if seen.is_outdated_by(&outcome) {
-                return Ok(Some(outcome));
+            let is_news = match seen.judge(&outcome) {
+                News::Nothing => false,
+                News::Certain => true,
+                News::UnlessBehind => {
+                    !Box::pin(is_behind(worker, &Rc::new(plan()?), &outcome, &seen.context)).await
+                }
+            };
+            let GetOutcome { responders, replicas, .. } = outcome;
+            if is_news {
+                return Ok(WatchOutcome::Changed(outcome));
+            } else if is_last {
+                return Ok(WatchOutcome::Unchanged { responders, replicas });
+            } else if responders.fallbacks > 0 {
+                // The notification may have been for a change that this read could not confirm.
+                wake = wake.min(Instant::now() + RETRY);
             }
             for at_ms in outcome.view().groups.iter().filter_map(|group| group.expires_ms) {
                 let left = Duration::from_millis(at_ms.saturating_sub(outcome.now_ms) + 1);
                 wake = wake.min(Instant::now() + left.min(request.wait));
             }
-        }
-        if is_last {
-            return Ok(None);
         }
         let woken = async {
             tokio::select! {
@@ -113,6 +91,46 @@ pub(super) async fn watch(
             }
         };
         let _ = timeout_at(wake, woken).await;
+    }
+}
+
+/// Whether other replicas hold the writes that the client has seen and this read lacks. Reclaim removes them from all.
+async fn is_behind(worker: &Worker, plan: &Rc<Plan>, read: &GetOutcome, seen: &Context) -> bool {
+    let (mut held, mut candidates, mut fallbacks) =
+        (read.set.context().clone(), plan.fallbacks(), Vec::new());
+    for owner in &plan.owners {
+        fallbacks.extend(std::iter::from_fn(|| candidates.take(&owner.datacenter)));
+    }
+    // Fallback nodes first: a write that one of them hands off meanwhile is then found at an owner.
+    join_contexts(worker, plan, &fallbacks, &mut held).await;
+    let owners = plan.readers().filter(|owner| owner.health == 0).map(|owner| owner.node);
+    join_contexts(worker, plan, &owners.collect::<Vec<_>>(), &mut held).await;
+    held.includes(seen)
+}
+
+/// Adds the contexts of those nodes that respond in time.
+async fn join_contexts(worker: &Worker, plan: &Rc<Plan>, nodes: &[NodeId], held: &mut Context) {
+    let inbox = Inbox::<Version>::new(Instant::now() + PATIENCE);
+    for &node in nodes {
+        if plan.owner(node).is_none() {
+            worker.fetch_fallback(plan, node, inbox.responder());
+        } else if node != plan.view.me {
+            worker.send(plan, node, Fetch::Record, inbox.responder());
+        } else if let Some(version) = worker.fetch_local(plan, || inbox.responder()) {
+            inbox.responder().respond(node, version);
+        }
+    }
+    let mut awaited = nodes.len();
+    while awaited > 0
+        && let Some((_, response)) = inbox.next(inbox.deadline).await
+    {
+        let Response::Done(version) = response else { continue };
+        awaited -= 1;
+        let set = version.ok().and_then(|version| SiblingSet::decode_shared(&version.set?).ok());
+        // A node that has not heard of a clear yet still returns the old record.
+        if let Some(set) = set.filter(|set| set.incarnation() >= plan.incarnation()) {
+            held.join(set.context());
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use super::conditions::Conditions;
 use super::error::RequestError;
 use super::request::{
     Acks, Caller, DeleteOutcome, DeleteRequest, Durability, GetOutcome, GetRequest, KeyOutcome,
-    KeyRequest, PutOutcome, PutRequest, Showing, UpdateRequest,
+    KeyRequest, PutOutcome, PutRequest, Responders, Showing, UpdateRequest,
 };
 
 /// What a node that owns nothing of a key asks of one that does.
@@ -424,6 +424,8 @@ fn get_outcome(found: Found) -> Result<GetOutcome, RequestError> {
         showing,
         token: found.token,
         agreed: found.agreed,
+        // Not in the message: the node that forwarded the request fills it in.
+        responders: Responders::default(),
         replicas: found.replicas,
         now_ms: found.now_ms,
     })

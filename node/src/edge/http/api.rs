@@ -46,7 +46,7 @@ use super::write;
 use crate::backpressure::Pressure;
 use crate::coordinator::{
     Caller, Conditions, Coordinator, DeleteRequest, GetOutcome, KeyRequest, PutRequest,
-    RequestError, WatchRequest,
+    RequestError, WatchOutcome, WatchRequest,
 };
 use crate::edge::access::{Access, Wish, shown};
 use crate::edge::admission::{BATCH, Gate, ONE};
@@ -426,11 +426,15 @@ impl<C: Coordinator + 'static> Api<C> {
             self.coordinator.watch(WatchRequest { get: request.read(), token, etags, wait }).await;
         // The client may have lost its rights meanwhile.
         self.admit_key((&request.bucket, Action::Get, &request.query), headers, remote)?;
-        let Some(outcome) = news.map_err(|error| write::problem(&error, false))? else {
-            return Ok(watch::not_modified(headers));
-        };
-        self.gate.may_tell()?;
-        Ok(get::answer(&outcome, &wishes))
+        match news.map_err(|error| write::problem(&error, false))? {
+            WatchOutcome::Changed(outcome) => {
+                self.gate.may_tell()?;
+                Ok(get::answer(&outcome, &wishes))
+            }
+            WatchOutcome::Unchanged { responders, replicas } => {
+                Ok(watch::not_modified(headers, responders.owners, replicas))
+            }
+        }
     }
 
     async fn put<B>(&self, request: Wanted, headers: &HeaderMap, body: B) -> Result<Answer, Problem>

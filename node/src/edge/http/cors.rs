@@ -16,7 +16,7 @@ use super::content::{Answer, Content};
 const METHODS: HeaderValue = HeaderValue::from_static("GET, HEAD, PUT, DELETE, POST");
 /// What a page may read of an answer beside its body.
 const EXPOSED: HeaderValue = HeaderValue::from_static(
-    "ETag, Last-Modified, Retry-After, X-Kvasir-Context, X-Kvasir-Replicas, X-Kvasir-TTL, X-Kvasir-Acks",
+    "ETag, Last-Modified, Retry-After, X-Kvasir-Context, X-Kvasir-Replicas, X-Kvasir-Owners, X-Kvasir-TTL, X-Kvasir-Acks",
 );
 /// How long a browser need not ask again, in seconds.
 const MAX_AGE: HeaderValue = HeaderValue::from_static("600");

@@ -15,14 +15,14 @@ use kvasir_core::version::{Etag, Group, View, Vtag};
 use serde::Serialize;
 
 use super::content::{Answer, Content};
-use super::headers::{CONTEXT, REPLICAS, SiblingForm, TTL};
+use super::headers::{CONTEXT, REPLICAS, SiblingForm, TTL, put_owners};
 use super::json;
 use super::problem::{Code, Problem};
 use crate::coordinator::{Conditions, GetOutcome, Verdict};
 use kvasir_core::date::{http_date, rfc3339};
 
 /// So many has the answer with one value.
-const HEADERS: usize = 12;
+const HEADERS: usize = 13;
 const OCTETS: &str = "application/octet-stream";
 /// What the tag of a list has behind that of its siblings: each form has one of its own.
 const JSON: &str = "-json";
@@ -42,7 +42,7 @@ pub struct Wishes {
 /// The answer to a read.
 pub fn answer(outcome: &GetOutcome, wishes: &Wishes) -> Answer {
     let view = outcome.view();
-    let mut answer = match chosen(&view, wishes, outcome.now_ms) {
+    let mut answer = match chosen(&view, wishes, outcome) {
         Ok(answer) => answer,
         Err(problem) => problem.answer(),
     };
@@ -50,7 +50,17 @@ pub fn answer(outcome: &GetOutcome, wishes: &Wishes) -> Answer {
     answer
 }
 
-fn chosen(view: &View<'_>, wishes: &Wishes, now_ms: u64) -> Result<Answer, Problem> {
+/// The problem of a read that shows no value.
+pub fn not_found(outcome: &GetOutcome) -> Problem {
+    if outcome.responders.owners > 0 {
+        return Problem::new(Code::NotFound, "no live value is stored under the key");
+    }
+    let detail = "no owner of the key responded, and no fallback replica holds a live value; the key may exist";
+    Problem::new(Code::NotFound, detail)
+        .next("Read again when an owner is back, or set sloppy=false to get an error instead.")
+}
+
+fn chosen(view: &View<'_>, wishes: &Wishes, outcome: &GetOutcome) -> Result<Answer, Problem> {
     let (groups, tag) = match wishes.vtag {
         Some(vtag) if !view.groups.is_empty() => {
             let group = view.find(vtag).ok_or_else(|| {
@@ -84,7 +94,7 @@ fn chosen(view: &View<'_>, wishes: &Wishes, now_ms: u64) -> Result<Answer, Probl
         }
     }
     let mut answer = match groups {
-        [] => return Err(Problem::new(Code::NotFound, "no live value is stored under the key")),
+        [] => return Err(not_found(outcome)),
         [one] => raw(one),
         several => match wishes.form {
             SiblingForm::Json => list(several),
@@ -99,7 +109,7 @@ fn chosen(view: &View<'_>, wishes: &Wishes, now_ms: u64) -> Result<Answer, Probl
     put_tag(answer.headers_mut(), tag.as_deref());
     if let Some(newest) = groups.first() {
         // Clocks of nodes differ, and nothing was modified after it was sent.
-        let modified = http_date(newest.stamp.millis().min(now_ms));
+        let modified = http_date(newest.stamp.millis().min(outcome.now_ms));
         if let Ok(value) = HeaderValue::try_from(modified) {
             answer.headers_mut().insert(LAST_MODIFIED, value);
         }
@@ -123,6 +133,7 @@ fn dress(headers: &mut HeaderMap, outcome: &GetOutcome, view: &View<'_>) {
     if let Ok(value) = HeaderValue::try_from(format!("{}/{}", outcome.agreed, outcome.replicas)) {
         headers.insert(REPLICAS, value);
     }
+    put_owners(headers, outcome.responders.owners, outcome.replicas);
     // Only a single shown value has one life to speak of.
     if let [one] = view.groups.as_slice()
         && let Some(left) = life(one, outcome.now_ms)

@@ -19,10 +19,19 @@ pub const REPEATS: HeaderName = HeaderName::from_static("x-kvasir-repeats");
 pub const RESTORE: HeaderName = HeaderName::from_static("x-kvasir-restore");
 /// `agreed/N` in answers to reads.
 pub const REPLICAS: HeaderName = HeaderName::from_static("x-kvasir-replicas");
+/// `owners/N` in answers to reads: how many of the replicas that took part were owners.
+pub const OWNERS: HeaderName = HeaderName::from_static("x-kvasir-owners");
 /// Life left of a value, with its unit, in answers to reads.
 pub const TTL: HeaderName = HeaderName::from_static("x-kvasir-ttl");
 /// The counted acknowledgements in answers to writes.
 pub const ACKS: HeaderName = HeaderName::from_static("x-kvasir-acks");
+
+/// Says how many of a key's N owners took part in a read.
+pub fn put_owners(headers: &mut HeaderMap, owners: u32, replicas: u32) {
+    if let Ok(value) = HeaderValue::try_from(format!("{owners}/{replicas}")) {
+        headers.insert(OWNERS, value);
+    }
+}
 
 /// The encoded token, if the request carries one.
 pub fn token(headers: &HeaderMap) -> Result<Option<String>, Problem> {

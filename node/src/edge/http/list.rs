@@ -25,14 +25,14 @@ use tokio::time::Instant;
 
 use super::content::{Answer, Content};
 use super::get::put_tag;
-use super::headers::REPLICAS;
+use super::headers::{REPLICAS, put_owners};
 use super::problem::{Code, Problem};
 use super::query::Query;
 use super::stats::HttpStats;
 use super::write;
 use crate::coordinator::{
     Caller, Conditions, Coordinator, GetOutcome, ListPage, ListRequest, ListedKey, PAGE_KEYS_MAX,
-    Verdict,
+    Responders, Verdict,
 };
 use crate::edge::stats::Operation;
 use kvasir_core::date::rfc3339;
@@ -240,6 +240,7 @@ fn dress(headers: &mut HeaderMap, content_type: &'static str, page: &ListPage) {
     if let Ok(value) = HeaderValue::try_from(format!("{}/{}", page.agreed, page.replicas)) {
         headers.insert(REPLICAS, value);
     }
+    put_owners(headers, page.owners, page.replicas);
 }
 
 #[derive(Serialize)]
@@ -276,6 +277,7 @@ struct Close<'a> {
     agreed: u32,
     replicas: u32,
     standins: u32,
+    owners: u32,
 }
 
 #[derive(Serialize)]
@@ -304,6 +306,7 @@ fn key<'a>(page: &ListPage, listed: &'a ListedKey) -> Key<'a> {
             set: set.clone(),
             showing: listed.showing,
             token: None,
+            responders: Responders::default(),
             agreed: page.agreed,
             replicas: page.replicas,
             now_ms: page.now_ms,
@@ -339,6 +342,7 @@ fn close(page: &ListPage) -> Close<'_> {
         agreed: page.agreed,
         replicas: page.replicas,
         standins: page.standins,
+        owners: page.owners,
     }
 }
 

@@ -10,7 +10,7 @@ use hyper::{HeaderMap, Response, StatusCode};
 use tokio::sync::Semaphore;
 
 use super::content::{Answer, Content};
-use super::headers::CONTEXT;
+use super::headers::{CONTEXT, put_owners};
 use super::limits::HttpLimits;
 use super::problem::{Code, Problem};
 use crate::remote::Remote;
@@ -47,10 +47,11 @@ impl Watchers {
 }
 
 /// Returns the client's own context, so that it can always go on with that of the last response.
-pub(super) fn not_modified(request: &HeaderMap) -> Answer {
+pub(super) fn not_modified(request: &HeaderMap, owners: u32, replicas: u32) -> Answer {
     let mut answer = Response::new(Content::default());
     *answer.status_mut() = StatusCode::NOT_MODIFIED;
     answer.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     answer.headers_mut().extend(request.get(CONTEXT).map(|token| (CONTEXT, token.clone())));
+    put_owners(answer.headers_mut(), owners, replicas);
     answer
 }

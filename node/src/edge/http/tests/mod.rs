@@ -101,7 +101,8 @@ impl Memory {
         let set = self.sets.borrow().get(name).cloned().unwrap_or_default();
         let token = (!set.is_empty()).then(|| self.token(set.context()));
         let (showing, now_ms) = (self.showing.get(), self.now_ms.get());
-        GetOutcome { set, showing, token, agreed: 2, replicas: 3, now_ms }
+        let responders = crate::coordinator::Responders { owners: 2, fallbacks: 0 };
+        GetOutcome { set, showing, token, agreed: 2, responders, replicas: 3, now_ms }
     }
 
     /// Merges one write; returns its token.
@@ -210,6 +211,7 @@ impl Coordinator for Memory {
                 agreed: 2,
                 replicas: 3,
                 standins: 0,
+                owners: 2,
                 now_ms,
             })
         }
