@@ -350,6 +350,7 @@ enum Told {
         status: u16,
         context: Option<String>,
         replicas: String,
+        owners: String,
         siblings: Vec<Listed>,
     },
     Problem(Box<kvasir_core::admin_api::Problem>),
@@ -358,6 +359,7 @@ enum Told {
         problem: Box<kvasir_core::admin_api::Problem>,
         context: Option<String>,
         replicas: String,
+        owners: String,
     },
 }
 
@@ -432,13 +434,14 @@ fn found(outcome: &GetOutcome) -> Told {
     let siblings = get::listed(&outcome.view().groups);
     let context = outcome.token.clone();
     let replicas = format!("{}/{}", outcome.agreed, outcome.replicas);
+    let owners = format!("{}/{}", outcome.responders.owners, outcome.replicas);
     match siblings.len() {
         0 => {
-            let problem = Problem::new(Code::NotFound, "no live value is stored under the key");
-            Told::Absent { problem: Box::new(problem.body().clone()), context, replicas }
+            let problem = Box::new(get::not_found(outcome).body().clone());
+            Told::Absent { problem, context, replicas, owners }
         }
-        1 => Told::Found { status: 200, context, replicas, siblings },
-        _ => Told::Found { status: 300, context, replicas, siblings },
+        1 => Told::Found { status: 200, context, replicas, owners, siblings },
+        _ => Told::Found { status: 300, context, replicas, owners, siblings },
     }
 }
 
