@@ -467,6 +467,11 @@ impl Page {
                 &figures.read_at_once,
             ),
             ("reads_differing", "Reads that found inconsistent replicas.", &figures.differing),
+            (
+                "reads_without_owner",
+                "Reads of a key to which only fallback replicas responded.",
+                &figures.reads_without_owner,
+            ),
             ("read_repairs", "Read repairs sent.", &figures.repairs),
             ("forwards", "Requests forwarded to an owner of the key.", &figures.forwarded),
             (
