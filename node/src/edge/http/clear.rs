@@ -86,6 +86,13 @@ pub async fn step(
     let page = coordinator
         .list(ListRequest::keys(bucket.clone(), from.unwrap_or(0), PAGE_KEYS, deadline))
         .await?;
+    if page.lacks_owners() {
+        // The keys of those partitions would stay, in a bucket that is reported to be empty.
+        let short = Vec::new();
+        let error =
+            RequestError::QuorumNotReached { acks: 0, required: 1, short, may_be_stored: false };
+        return Err(error.into());
+    }
     let deleted = side_by_side(page.keys, |listed| {
         coordinator.delete(DeleteRequest {
             conditions: Conditions::default(),
@@ -131,7 +138,10 @@ pub(super) async fn post(
             Ok(json(&Cleared { keys, next: next.map(cursor), unconfirmed }))
         }
         Err(ClearError::Keys(error)) => {
-            Err(write::problem(&error, true).with("may_be_stored", true))
+            let problem = write::problem(&error, true).with("may_be_stored", true);
+            // The usual hint names parameters that this route does not take.
+            let next = "Some keys remain. Repeat the clear when their owners are back.";
+            Err(if error.is_short() { problem.next(next) } else { problem })
         }
         Err(ClearError::Document(error)) => Err(buckets::problem(&error)),
         Err(error @ ClearError::Unconfirmed) => {
