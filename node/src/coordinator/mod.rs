@@ -184,7 +184,7 @@ impl Coordinator for Worker {
         Box::pin(survey::scripts(self, request, deadline))
     }
 
-    fn state(&self, part: Node, deadline: Instant) -> LocalBoxFuture<'_, Option<String>> {
+    fn state(&self, part: Node, deadline: Instant) -> LocalBoxFuture<'_, Option<PartState>> {
         Box::pin(state::state(self, part, deadline))
     }
 }

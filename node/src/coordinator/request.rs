@@ -422,6 +422,17 @@ pub struct ListPage {
     pub now_ms: u64,
 }
 
+/// What the owners of a part of the ring say of its contents.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PartState {
+    /// Changes whenever a key of any bucket does.
+    pub etag: String,
+    /// The fewest owners that responded, in any partition: at least a majority.
+    pub owners: u32,
+    /// Replicas of a key by the cluster document (N).
+    pub replicas: u32,
+}
+
 impl ListPage {
     /// Whether only fallback replicas responded for some partition, so that its keys are missing.
     pub fn lacks_owners(&self) -> bool {
@@ -526,7 +537,6 @@ pub trait Coordinator {
     ) -> LocalBoxFuture<'_, Option<Bytes>> {
         Box::pin(async { None })
     }
-    /// A text that is another one whenever something in a part of the ring is, whatever its bucket; none where too few
-    /// owners say the same of it, or cannot say it quickly.
-    fn state(&self, part: Node, deadline: Instant) -> LocalBoxFuture<'_, Option<String>>;
+    /// The state of a part of the ring; none where too few owners say the same of it, or cannot say it quickly.
+    fn state(&self, part: Node, deadline: Instant) -> LocalBoxFuture<'_, Option<PartState>>;
 }

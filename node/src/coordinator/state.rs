@@ -9,6 +9,7 @@ use kvasir_core::merkle::{self, Node};
 use kvasir_core::ring::Partition;
 use tokio::time::Instant;
 
+use super::request::PartState;
 use super::worker::Worker;
 use crate::peer::{Reply, Request};
 
@@ -17,8 +18,8 @@ const PARTITIONS_MAX: u32 = 256;
 /// Partitions that are asked for at once.
 const AT_ONCE: usize = 16;
 
-/// The text for a part; none where it is not to be had by the deadline.
-pub async fn state(worker: &Worker, part: Node, deadline: Instant) -> Option<String> {
+/// The state of a part; none where it is not to be had by the deadline.
+pub async fn state(worker: &Worker, part: Node, deadline: Instant) -> Option<PartState> {
     let view = worker.views.load();
 
     let document = view.formed.as_ref()?.ring.document();
@@ -31,15 +32,25 @@ pub async fn state(worker: &Worker, part: Node, deadline: Instant) -> Option<Str
     let sums = (first..=last).map(|index| sum(worker, part, Partition { k, index }, deadline));
     let sums =
         stream::iter(sums.map(|sum| async { sum.await.ok_or(()) })).buffer_unordered(AT_ONCE);
-    let sum = sums.try_fold(0, |all, one| async move { Ok(all ^ one) }).await.ok()?;
+    let replicas: u32 = document.replication.values().sum();
+    let all = sums.try_fold((0, replicas), |(all, fewest), (sum, owners)| async move {
+        Ok((all ^ sum, fewest.min(owners)))
+    });
+    let (sum, owners) = all.await.ok()?;
     let key = &view.formed.as_ref()?.token_key;
     // A clear changes what is read long before it changes the trees.
     let cleared = worker.views.load().formed.as_ref()?.ring.document().clears.latest();
-    Some(merkle::state(key, document.cluster_id, part, sum ^ cleared))
+    let etag = merkle::state(key, document.cluster_id, part, sum ^ cleared);
+    Some(PartState { etag, owners, replicas })
 }
 
-/// What most owners of a partition say of the part of it that is asked for.
-async fn sum(worker: &Worker, part: Node, partition: Partition, deadline: Instant) -> Option<u64> {
+/// What most owners of a partition say of the part of it that is asked for, and how many responded.
+async fn sum(
+    worker: &Worker,
+    part: Node,
+    partition: Partition,
+    deadline: Instant,
+) -> Option<(u64, u32)> {
     let plan = worker.plan_partition(worker.views.load(), b"", partition).ok()?;
     let node = if part.depth > partition.k { part } else { Node::of(partition) };
     let asked = plan.readers().map(|owner| async {
@@ -54,5 +65,6 @@ async fn sum(worker: &Worker, part: Node, partition: Partition, deadline: Instan
     });
     let said: Vec<u64> = join_all(asked).await.into_iter().flatten().collect();
     let same = |sum: &&u64| said.iter().filter(|other| *other == *sum).count();
-    said.iter().find(|sum| 2 * same(sum) > plan.replicas() as usize).copied()
+    let sum = said.iter().find(|sum| 2 * same(sum) > plan.replicas() as usize)?;
+    Some((*sum, said.len() as u32))
 }

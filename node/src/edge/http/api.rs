@@ -36,7 +36,7 @@ use super::key_request::{Wanted, key_operation, rights};
 use super::limits::HttpLimits;
 use super::list::{self, Listing, Slots};
 use super::path::{self, Action, Route};
-use super::problem::Problem;
+use super::problem::{Code, Problem};
 use super::query::{self, Asked, Query};
 use super::restores;
 use super::server::Handler;
@@ -524,10 +524,14 @@ impl<C: Coordinator + 'static> Api<C> {
         let Some(reason) = conditions.failure(tag.as_deref()) else {
             return Ok((token.or(outcome.token), Conditions::default()));
         };
-        Err(write::problem(
-            &RequestError::ConditionFailed { reason: reason.to_string(), token: outcome.token },
-            true,
-        ))
+        if outcome.responders.owners == 0 && tag.is_none() {
+            let detail = "no owner of the key responded, so If-Match cannot be checked";
+            return Err(Problem::new(Code::QuorumNotReached, detail)
+                .next("Try again when an owner is back."));
+        }
+        let failed =
+            RequestError::ConditionFailed { reason: reason.to_string(), token: outcome.token };
+        Err(write::problem(&failed, true))
     }
 
     async fn look(&self, request: &Wanted, for_write: bool) -> Result<GetOutcome, Problem> {

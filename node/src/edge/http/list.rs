@@ -32,7 +32,7 @@ use super::stats::HttpStats;
 use super::write;
 use crate::coordinator::{
     Caller, Conditions, Coordinator, GetOutcome, ListPage, ListRequest, ListedKey, PAGE_KEYS_MAX,
-    Responders, Verdict,
+    PartState, Responders, Verdict,
 };
 use crate::edge::stats::Operation;
 use kvasir_core::date::rfc3339;
@@ -114,11 +114,15 @@ impl<C: Coordinator + 'static> Listing<C> {
         let asked = self.query.limit;
         let slot = slots.take()?;
         let state = self.state().await;
-        match self.conditions.judge(state.as_deref()) {
+        let etag = state.as_ref().map(|state| state.etag.as_str());
+        match self.conditions.judge(etag) {
             Verdict::NoneMatchFailed => {
                 let mut answer = Response::new(Content::default());
                 *answer.status_mut() = StatusCode::NOT_MODIFIED;
-                put_tag(answer.headers_mut(), state.as_deref());
+                put_tag(answer.headers_mut(), etag);
+                if let Some(state) = &state {
+                    put_owners(answer.headers_mut(), state.owners, state.replicas);
+                }
                 return Ok(answer);
             }
             Verdict::MatchFailed => {
@@ -132,12 +136,12 @@ impl<C: Coordinator + 'static> Listing<C> {
         } else {
             self.one(asked, stats).await?
         };
-        put_tag(answer.headers_mut(), state.as_deref());
+        put_tag(answer.headers_mut(), etag);
         Ok(answer)
     }
 
     /// That of the part of the ring, before its first page is read: later writes may be in the pages, earlier ones are.
-    async fn state(&self) -> Option<String> {
+    async fn state(&self) -> Option<PartState> {
         let part = self.query.part.filter(|_| self.query.cursor.is_none())?;
         self.coordinator.state(part, Instant::now() + self.timeout.min(STATE_PATIENCE)).await
     }

@@ -37,7 +37,7 @@ use super::stats::HttpStats;
 use crate::backpressure::{Pressure, PressureStats, Share, Shares};
 use crate::coordinator::{
     Acks, Coordinator, DeleteOutcome, DeleteRequest, Durability, GetOutcome, GetRequest,
-    KeysRequest, PutOutcome, PutRequest, RequestError, Showing, Tell,
+    KeysRequest, PartState, PutOutcome, PutRequest, RequestError, Responders, Showing, Tell,
 };
 use crate::coordinator::{
     ListPage, ListRequest, ListedKey, TransferError, TransferOutcome, TransferRequest,
@@ -101,7 +101,7 @@ impl Memory {
         let set = self.sets.borrow().get(name).cloned().unwrap_or_default();
         let token = (!set.is_empty()).then(|| self.token(set.context()));
         let (showing, now_ms) = (self.showing.get(), self.now_ms.get());
-        let responders = crate::coordinator::Responders { owners: 2, fallbacks: 0 };
+        let responders = Responders { owners: 2, fallbacks: 0 };
         GetOutcome { set, showing, token, agreed: 2, responders, replicas: 3, now_ms }
     }
 
@@ -218,7 +218,6 @@ impl Coordinator for Memory {
         .boxed_local()
     }
 
-    /// How many writes there were.
     fn transfer(
         &self,
         _: TransferRequest,
@@ -226,8 +225,10 @@ impl Coordinator for Memory {
         Box::pin(async { Ok(TransferOutcome::NoSource) })
     }
 
-    fn state(&self, part: Node, _: Instant) -> LocalBoxFuture<'_, Option<String>> {
-        async move { Some(format!("{}of{}", self.count.get(), part.index)) }.boxed_local()
+    /// How many writes there were.
+    fn state(&self, part: Node, _: Instant) -> LocalBoxFuture<'_, Option<PartState>> {
+        let etag = format!("{}of{}", self.count.get(), part.index);
+        async move { Some(PartState { etag, owners: 3, replicas: 3 }) }.boxed_local()
     }
 }
 
