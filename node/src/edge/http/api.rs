@@ -147,7 +147,7 @@ impl<C: Coordinator + 'static> Api<C> {
             }
             Ok(Route::Usage) => (Operation::Bucket, Box::pin(self.usage(&head, remote)).await),
             Ok(Route::Clear(bucket)) => {
-                (Operation::Bucket, Box::pin(self.clear(&head, &bucket, remote)).await)
+                (Operation::Bucket, Box::pin(self.clear(&head, body, &bucket, remote)).await)
             }
             Ok(Route::Bucket { bucket, change: false }) => {
                 (Operation::Bucket, self.settings(&head, bucket, remote))
@@ -198,15 +198,28 @@ impl<C: Coordinator + 'static> Api<C> {
         Ok(buckets::usage(usage, |bucket| self.access.shows(shown(&head.headers), remote, bucket)))
     }
 
-    async fn clear(
+    async fn clear<B>(
         &self,
         head: &Parts,
+        body: B,
         bucket: &BucketName,
         remote: &Remote,
-    ) -> Result<Answer, Problem> {
+    ) -> Result<Answer, Problem>
+    where
+        B: Body<Data = Bytes>,
+        B::Error: std::fmt::Display,
+    {
         let (route, rights) = ("/v1/buckets/{bucket}/clear", Rights::ADMIN | Rights::WRITE);
         let wish = Wish { route, bucket: bucket.as_bytes(), rights };
         let known = self.access.may_set(&head.headers, remote, wish)?;
+        headers::unconditional(&head.headers, "a clear")?;
+        let limits = (&self.limits, self.limits.value_max_bytes);
+        // A body may have been meant to select keys. Some clients cannot send a POST without one.
+        let (body, _) = body::read(body, &head.headers, limits, &self.budget).await?;
+        if !matches!(body.trim_ascii(), b"" | b"{}" | b"null") {
+            let problem = Problem::new(Code::BadBody, "a clear takes no body; nothing was changed");
+            return Err(problem.next("Send no body to remove all keys, or delete some in a batch."));
+        }
         self.buckets.admit(wish.bucket, None).map_err(|error| buckets::problem(&error))?;
         let _permit = self.gate.enter(BATCH)?;
         let answer =
@@ -229,6 +242,7 @@ impl<C: Coordinator + 'static> Api<C> {
     {
         let name = bucket.clone();
         let known = self.access.may_set(&head.headers, remote, Wish::settings(name.as_bytes()))?;
+        headers::unconditional(&head.headers, "bucket settings")?;
         let bounds = (&self.limits, &self.budget);
         let answer = buckets::put((head, body), bucket, &*self.buckets, bounds).await;
         let status = answer.as_ref().map_or_else(|refused| refused.code().status(), Answer::status);
@@ -247,6 +261,7 @@ impl<C: Coordinator + 'static> Api<C> {
         B: Body<Data = Bytes>,
         B::Error: std::fmt::Display,
     {
+        headers::unconditional(&head.headers, "restore locks")?;
         let may = |bucket: &[u8]| self.may_restore(&head.headers, bucket, remote);
         restores::change((head, body), id, &*self.buckets, (&self.limits, &self.budget), may).await
     }
@@ -339,10 +354,7 @@ impl<C: Coordinator + 'static> Api<C> {
         self.gate.may_tell()?;
         let _permit = self.gate.enter(ONE)?;
         let coordinator = self.coordinator.clone();
-        let conditions = match query.part {
-            Some(_) => headers::conditions(&head.headers)?,
-            None => Conditions::default(),
-        };
+        let conditions = headers::list_conditions(&head.headers, query.part.is_some())?;
         let listing = Listing { coordinator, bucket, query, conditions, timeout, still };
         listing.answer(lines, &self.lists, &self.stats).await
     }
@@ -371,6 +383,7 @@ impl<C: Coordinator + 'static> Api<C> {
         B::Error: std::fmt::Display,
     {
         let query = query::parse(head.uri.query(), Asked::Batch, self.limits.timeout_max)?;
+        headers::unconditional(&head.headers, "a batch")?;
         let repeats = headers::repeats(&head.headers)?;
         self.gate.may_tell()?;
         self.gate.judge(BATCH)?;

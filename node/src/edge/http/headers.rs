@@ -88,6 +88,10 @@ pub fn means_what_is_done(headers: &HeaderMap) -> Result<(), Problem> {
         let detail = "Content-Range is not supported: a value is stored whole";
         return refused(detail, "Send the whole value, without Content-Range (curl: without -C).");
     }
+    if headers.contains_key(TTL) {
+        let detail = "X-Kvasir-TTL is a response header, and sets no TTL";
+        return refused(detail, "Use the parameter `ttl`; in a batch, the item's `ttl`.");
+    }
     let is_plain = |coding: &HeaderValue| {
         let coding = coding.as_bytes().trim_ascii();
         coding.is_empty() || coding.eq_ignore_ascii_case(b"identity")
@@ -99,6 +103,38 @@ pub fn means_what_is_done(headers: &HeaderMap) -> Result<(), Problem> {
         return refused(detail, next);
     }
     Ok(())
+}
+
+/// Refuses the headers of a write to one key on a route that changes something else. Ignoring a condition or a
+/// context would do more than was asked for.
+pub fn unconditional(headers: &HeaderMap, route: &str) -> Result<(), Problem> {
+    const CONDITION: &str =
+        "Remove the header; only a PUT or DELETE of one key can be conditional.";
+    const CONTEXTS: &str = "Remove the header; a batch takes a `context` in each item.";
+    for (name, shown, next) in [
+        (IF_MATCH, "If-Match", CONDITION),
+        (IF_NONE_MATCH, "If-None-Match", CONDITION),
+        (IF_UNMODIFIED_SINCE, "If-Unmodified-Since", CONDITION),
+        (CONTEXT, "X-Kvasir-Context", CONTEXTS),
+    ] {
+        if headers.contains_key(name) {
+            let detail = format!("{shown} is not supported for {route}; nothing was changed");
+            return Err(Problem::new(Code::BadHeader, detail).next(next));
+        }
+    }
+    means_what_is_done(headers)
+}
+
+/// The conditions of a list. Only a part of the ring has an ETag that `If-Match` could name.
+pub fn list_conditions(headers: &HeaderMap, is_part: bool) -> Result<Conditions, Problem> {
+    if is_part {
+        return conditions(headers);
+    }
+    if headers.contains_key(IF_MATCH) {
+        let problem = Problem::new(Code::BadHeader, "If-Match is not supported for a whole list");
+        return Err(problem.next("Remove the header, or list one `part` of the ring."));
+    }
+    Ok(Conditions::default())
 }
 
 /// The only value of a header as visible ASCII.
