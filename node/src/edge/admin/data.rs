@@ -5,20 +5,34 @@
 
 use bytes::Bytes;
 use hyper::Request;
-use hyper::header::AUTHORIZATION;
 use hyper::http::request::Parts;
 use kvasir_core::admin_api::problem::code;
 use kvasir_core::admin_api::{Answered, Problem};
 
 use crate::edge::http::gateway::GatewayError;
 
-/// The request as the client API knows it. Other headers would select streams or bypass restore locks.
+/// Those that would select streams or bypass restore locks are not among them. Most are passed on so that the client
+/// API can refuse them.
+const PASSED_ON: [&str; 9] = [
+    "authorization",
+    "content-encoding",
+    "content-range",
+    "if-match",
+    "if-none-match",
+    "if-unmodified-since",
+    "x-kvasir-context",
+    "x-kvasir-repeats",
+    "x-kvasir-ttl",
+];
+
+/// The request as the client API knows it.
 pub(super) fn client_request(head: &Parts, body: Bytes) -> Answered<Request<Bytes>> {
     let target = head.uri.path_and_query().map_or("", |target| target.as_str());
     let mut request =
         Request::builder().method(&head.method).uri(target.replacen("/v1/data/", "/v1/", 1));
-    if let Some(token) = head.headers.get(AUTHORIZATION) {
-        request = request.header(AUTHORIZATION, token);
+    for (name, value) in head.headers.iter().filter(|(name, _)| PASSED_ON.contains(&name.as_str()))
+    {
+        request = request.header(name, value);
     }
     request.body(body).map_err(|error| Box::new(Problem::new(code::BAD_PATH, error.to_string())))
 }
