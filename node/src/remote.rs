@@ -1,6 +1,6 @@
 //! Who is at the other end of a connection that this node accepted.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::fmt;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -19,8 +19,22 @@ pub struct Remote {
     pub known: RefCell<Option<Arc<Known>>>,
     /// Held by a connection that has watched a key.
     pub watch_slot: OnceCell<Arc<OwnedSemaphorePermit>>,
+    /// Whether it is still there, while a request waits for long.
+    pub presence: Cell<Presence>,
     shown: OnceCell<Shown>,
     made_under: OnceCell<(Arc<AtomicU64>, u64)>,
+}
+
+/// What a waiting request and the stream of its connection tell each other. One task polls both.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub enum Presence {
+    /// No request cares.
+    #[default]
+    Unwatched,
+    /// A request wants to know when the client closes the connection.
+    Watched,
+    /// The client has closed it, or at least its sending side.
+    Gone,
 }
 
 /// What a handshake has proven.

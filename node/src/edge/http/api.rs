@@ -435,8 +435,8 @@ impl<C: Coordinator + 'static> Api<C> {
         let _waiting = Raised::by_one(&self.stats.watchers);
         let (etags, wait) =
             (wishes.conditions.if_none_match.take(), request.query.wait.unwrap_or_default());
-        let news =
-            self.coordinator.watch(WatchRequest { get: request.read(), token, etags, wait }).await;
+        let watched = WatchRequest { get: request.read(), token, etags, wait };
+        let news = watch::wait(&*self.coordinator, watched, remote).await;
         // The client may have lost its rights meanwhile.
         self.admit_key((&request.bucket, Action::Get, &request.query), headers, remote)?;
         match news.map_err(|error| write::problem(&error, false))? {

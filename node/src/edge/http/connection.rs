@@ -14,6 +14,9 @@
 //! A connection that waits for a request may be told to leave, to make room for another. One on which no
 //! request ever came is told why it ends, by an answer; one that is kept between requests just ends, as
 //! clients expect of those.
+//!
+//! The parser reads nothing while a request is being answered, so it would not notice that a watcher has gone. During a
+//! watch the stream therefore reads ahead by itself.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -33,13 +36,15 @@ use super::framing::{Fault, Screen};
 use super::limits::HttpLimits;
 use super::problem::Code;
 use crate::backpressure::Unread;
-use crate::remote::Remote;
+use crate::remote::{Presence, Remote};
 
 /// Target of the request that stands for a fault. Sent by a client it is an unknown route.
 pub const FAULT_TARGET: &str = "/.fault";
 const FAULT_REQUEST: &[u8] = b"GET /.fault HTTP/1.1\r\nConnection: close\r\n\r\n";
 /// A request is light if it has no more bytes than this, together with its answer.
 const LIGHT_BYTES: usize = 16 << 10;
+/// Most bytes of pipelined requests that are read ahead during a watch.
+const AHEAD_BYTES: usize = 16 << 10;
 
 /// What stream and service of one connection share.
 #[derive(Debug, Default)]
@@ -144,6 +149,8 @@ pub struct Screened<S> {
     held: BytesMut,
     /// Judged bytes that did not fit into the parser's buffer.
     staged: BytesMut,
+    /// Bytes that were read ahead, and are not judged yet.
+    ahead: BytesMut,
     /// No more bytes will be passed after `staged`.
     over: bool,
     /// Whether a head was passed before.
@@ -175,6 +182,7 @@ impl<S> Screened<S> {
             screen: Screen::new(),
             held: BytesMut::new(),
             staged: BytesMut::new(),
+            ahead: BytesMut::new(),
             over: false,
             used: false,
             since: None,
@@ -317,6 +325,37 @@ impl<S> Screened<S> {
     }
 }
 
+impl<S: AsyncRead + Unpin> Screened<S> {
+    /// Reads what was read ahead, and then the stream.
+    fn poll_source(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if self.ahead.is_empty() {
+            return Pin::new(&mut self.stream).poll_read(cx, buf);
+        }
+        buf.put_slice(&self.ahead.split_to(self.ahead.len().min(buf.remaining())));
+        Poll::Ready(Ok(()))
+    }
+
+    /// Looks for the end of the stream while a request waits for it, and has the task woken when more arrives.
+    fn read_ahead(&mut self, cx: &mut Context<'_>) {
+        let presence = &self.shared.remote.presence;
+        while presence.get() == Presence::Watched && self.ahead.len() < AHEAD_BYTES {
+            let mut bytes = [0; 512];
+            let mut buf = ReadBuf::new(&mut bytes);
+            match Pin::new(&mut self.stream).poll_read(cx, &mut buf) {
+                Poll::Pending => return,
+                Poll::Ready(Ok(())) if !buf.filled().is_empty() => {
+                    self.ahead.extend_from_slice(buf.filled());
+                }
+                // TLS reports a close without close_notify as an error.
+                Poll::Ready(_) => {
+                    presence.set(Presence::Gone);
+                    cx.waker().wake_by_ref();
+                }
+            }
+        }
+    }
+}
+
 impl<S: AsyncRead + Unpin> AsyncRead for Screened<S> {
     fn poll_read(
         self: Pin<&mut Self>,
@@ -338,7 +377,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Screened<S> {
                 return Poll::Ready(Ok(()));
             }
             let before = buf.filled().len();
-            match Pin::new(&mut this.stream).poll_read(cx, buf) {
+            match this.poll_source(cx, buf) {
                 Poll::Ready(Ok(())) if buf.filled().len() == before => this.over = true,
                 Poll::Ready(Ok(())) => {
                     if this.held.is_empty() {
@@ -358,7 +397,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Screened<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Screened<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Screened<S> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -383,9 +422,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Screened<S> {
         self.stream.is_write_vectored()
     }
 
-    /// The parser flushes once it has written all that it holds, so whoever was answered has the answer then.
+    /// The parser flushes once it has written all that it holds, so whoever was answered has the answer then. It also
+    /// does so after each poll of a request, which is the only call that the stream gets during a watch.
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        this.read_ahead(cx);
         let poll = Pin::new(&mut this.stream).poll_flush(cx);
         if poll.is_ready() {
             this.shared.unread.clear();

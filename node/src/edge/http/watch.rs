@@ -1,19 +1,25 @@
 //! `GET` with `wait`: how many connections may watch, and the response when nothing has changed.
 //!
 //! A watcher takes no place among the requests in flight. Its connection takes a slot of its own from its first watch until it
-//! closes, so that watchers which all reconnect or all wake at once do not lock other clients out.
+//! closes, so that watchers which all reconnect or all wake at once do not lock other clients out. A wait ends when its
+//! client closes the connection.
 
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
 
 use hyper::header::{CACHE_CONTROL, HeaderValue};
 use hyper::{HeaderMap, Response, StatusCode};
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 use super::content::{Answer, Content};
 use super::headers::{CONTEXT, put_owners};
 use super::limits::HttpLimits;
 use super::problem::{Code, Problem};
-use crate::remote::Remote;
+use crate::coordinator::{Coordinator, GetRequest, RequestError, WatchOutcome, WatchRequest};
+use crate::remote::{Presence, Remote};
 
 /// The slots of one worker.
 pub(super) struct Watchers {
@@ -44,6 +50,33 @@ impl Watchers {
     pub fn connections(&self) -> usize {
         self.reserved.min(self.total - self.slots.available_permits())
     }
+}
+
+/// Watches a key while the client is there.
+pub(super) async fn wait(
+    coordinator: &impl Coordinator,
+    request: WatchRequest,
+    remote: &Remote,
+) -> Result<WatchOutcome, RequestError> {
+    let timeout = request.get.deadline.saturating_duration_since(Instant::now());
+    remote.presence.set(Presence::Watched);
+    // The connection wakes this task when it sets that.
+    let gone = poll_fn(|_| match remote.presence.get() {
+        Presence::Gone => Poll::Ready(()),
+        _ => Poll::Pending,
+    });
+    let outcome = tokio::select! {
+        biased;
+        outcome = coordinator.watch(request.clone()) => Some(outcome),
+        () = gone => None,
+    };
+    remote.presence.set(Presence::Unwatched);
+    if let Some(outcome) = outcome {
+        return outcome;
+    }
+    // The client may have closed only its sending side, so it gets what the end of the wait would have brought.
+    let get = GetRequest { deadline: Instant::now() + timeout, ..request.get };
+    coordinator.watch(WatchRequest { get, wait: Duration::ZERO, ..request }).await
 }
 
 /// Returns the client's own context, so that it can always go on with that of the last response.
