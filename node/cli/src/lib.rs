@@ -18,6 +18,7 @@ pub mod import;
 pub mod ls;
 pub mod output;
 mod overwrite;
+mod owners;
 pub mod pages;
 pub mod plugin;
 mod progress;

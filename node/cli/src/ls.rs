@@ -10,8 +10,8 @@ use serde::Serialize;
 
 use super::failure::{Exit, Failure};
 use super::output::{self, Format};
-use super::pages::{Listed, Wanted, page};
-use super::{Target, duration};
+use super::pages::{Listed, Wanted, partial_page};
+use super::{Target, duration, owners};
 
 /// Keys that one request asks for.
 const PAGE: u64 = 1_000;
@@ -29,7 +29,8 @@ Keys are listed in hash order. A key that exists throughout appears once; a key 
 deleted during the listing may or may not appear. -o json prints one object per line, with
 key_b64 for binary keys.
 
-Listing scans the keys of all buckets, so its cost depends on the total amount of data.")]
+If no owner of some partition responds, it lists the other keys and exits with 4. A listing reads
+the whole bucket, whatever the prefix.")]
 pub struct Ls {
     /// Name of the bucket, 1 to 255 bytes
     pub bucket: String,
@@ -76,9 +77,11 @@ pub async fn ls(arguments: &Ls) -> Result<Exit, Failure> {
         values: false,
     };
     let (mut left, mut cursor) = (arguments.limit.unwrap_or(u64::MAX), None);
-    let mut titled = false;
+    let (mut titled, mut has_warned, mut has_gaps) = (false, false, false);
     loop {
-        let page = page(&client, &wanted, cursor.as_deref(), left.min(PAGE)).await?;
+        let page = partial_page(&client, &wanted, cursor.as_deref(), left.min(PAGE)).await?;
+        page.warn_of_fallbacks(&mut has_warned);
+        has_gaps |= page.lacks_owners();
         left = left.saturating_sub(page.keys.len() as u64);
         let mut text = String::new();
         if arguments.target.output == Format::Table && !page.keys.is_empty() && !titled {
@@ -93,8 +96,12 @@ pub async fn ls(arguments: &Ls) -> Result<Exit, Failure> {
         }
         cursor = page.next;
         if cursor.is_none() || left == 0 {
-            return Ok(Exit::Ok);
+            break;
         }
+    }
+    match has_gaps {
+        true => Err(owners::unreachable("some partitions", "the listing is incomplete")),
+        false => Ok(Exit::Ok),
     }
 }
 

@@ -12,6 +12,7 @@ use serde::Deserialize;
 
 use super::client::{Ask, Client};
 use super::failure::Failure;
+use super::owners;
 use super::values::{Query, path};
 
 /// What is listed, and how.
@@ -59,6 +60,28 @@ pub struct Page {
     /// How long whoever is in no hurry waits before the next one, in milliseconds: clients are served.
     #[serde(default)]
     pub rest_ms: u64,
+    /// The fewest owners that responded in any of its partitions. Nodes before 0.8 do not say.
+    #[serde(default)]
+    owners: Option<u32>,
+    /// The most fallback replicas that responded in the place of owners.
+    #[serde(default)]
+    standins: u32,
+}
+
+impl Page {
+    /// Whether only fallback replicas responded for some partition, so that its keys are missing.
+    pub fn lacks_owners(&self) -> bool {
+        self.owners == Some(0)
+    }
+
+    /// Says once per listing that fallback replicas were counted towards its consistency level.
+    pub fn warn_of_fallbacks(&self, has_warned: &mut bool) {
+        if self.standins > 0 && !std::mem::replace(has_warned, true) {
+            eprintln!(
+                "warning: fallback replicas responded for owners that are down, so keys may be missing or outdated; --sloppy false fails instead"
+            );
+        }
+    }
 }
 
 /// One key.
@@ -155,8 +178,25 @@ pub fn unreadable(why: &str) -> Failure {
 /// Asks for the page at a cursor, of at most `limit` keys.
 ///
 /// # Errors
-/// No server answered with a page.
+/// No server answered with a page, or none reached an owner of each partition.
 pub async fn page(
+    client: &Client,
+    wanted: &Wanted,
+    cursor: Option<&str>,
+    limit: u64,
+) -> Result<Page, Failure> {
+    let page = partial_page(client, wanted, cursor, limit).await?;
+    match page.lacks_owners() {
+        true => Err(owners::unreachable("some partitions", "their keys cannot be listed")),
+        false => Ok(page),
+    }
+}
+
+/// The same for a caller that looks at [`Page::lacks_owners`] itself.
+///
+/// # Errors
+/// No server answered with a page.
+pub async fn partial_page(
     client: &Client,
     wanted: &Wanted,
     cursor: Option<&str>,

@@ -19,7 +19,7 @@ use kvasir_core::version::Token;
 use super::client::{Ask, Repeat, Reply};
 use super::failure::{Exit, Failure};
 use super::output::{self, Format};
-use super::{Target, siblings};
+use super::{Target, owners, siblings};
 
 pub(crate) const CONTEXT: &str = "x-kvasir-context";
 const ACKS: &str = "x-kvasir-acks";
@@ -138,8 +138,8 @@ pub struct Put {
   kvasir get default cart/42 -r all -o json     includes the remaining TTL
   kvasir get default cart/42 --context-to context && kvasir put default cart/42 tea --context @context
 
-Exits with 3 if the key is not found. Exits with 5 if the key has siblings; they are listed,
-with the command that resolves them.")]
+Exits with 3 if the key is not found, and with 4 if that is unknown because no owner responded.
+Exits with 5 if the key has siblings; they are listed, with the command that resolves them.")]
 pub struct Get {
     /// Bucket and key
     #[command(flatten)]
@@ -204,7 +204,14 @@ pub async fn del(arguments: &Del) -> Result<Exit, Failure> {
     headers.extend(arguments.conditions.headers());
     let (target, repeat) = (query.target(&arguments.key), arguments.conditions.repeat(repeat));
     let ask = Ask { method: Method::DELETE, target, headers, body: Bytes::new(), repeat };
-    written(&arguments.key, client.ask(&ask).await?)
+    let reply = client.ask(&ask).await?;
+    let no_owner = reply.header(ACKS).is_some_and(|acks| acks.starts_with("owners=;"));
+    if no_owner && arguments.write.context.is_none() {
+        eprintln!(
+            "warning: no owner of the key responded, so the values that they hold may survive; delete it again when one is back"
+        );
+    }
+    written(&arguments.key, reply)
 }
 
 /// Reads a value.
@@ -214,6 +221,7 @@ pub async fn get(arguments: &Get) -> Result<Exit, Failure> {
     query.add("r", arguments.r.clone());
     query.add("vtag", arguments.vtag.clone());
     let reply = client.ask(&Ask::get(query.target(&arguments.key))).await?;
+    arguments.key.check_owners(&reply)?;
     if let (Some(path), Some(token)) = (&arguments.context_to, reply.header(CONTEXT)) {
         save(path, token)?;
     }
@@ -251,6 +259,7 @@ fn found(arguments: &Get, reply: &Reply) -> Result<Exit, Failure> {
         "ttl": reply.header(TTL),
         "context": reply.header(CONTEXT),
         "replicas": reply.header(REPLICAS),
+        "owners": reply.header(owners::HEADER),
         "server": reply.server,
     }))?;
     Ok(Exit::Ok)
@@ -267,6 +276,7 @@ fn conflict(arguments: &Get, reply: &Reply) -> Result<Exit, Failure> {
             "siblings": siblings,
             "context": reply.header(CONTEXT),
             "replicas": reply.header(REPLICAS),
+            "owners": reply.header(owners::HEADER),
             "server": reply.server,
         }))?,
     }
@@ -334,6 +344,20 @@ fn save(path: &Path, token: &str) -> Result<(), Failure> {
 }
 
 impl Key {
+    /// Warns of a value that no owner has confirmed.
+    ///
+    /// # Errors
+    /// No owner responded and nothing was found, which does not mean that nothing is stored.
+    pub fn check_owners(&self, reply: &Reply) -> Result<(), Failure> {
+        if reply.lacks_owners() && reply.status == 404 {
+            let key = format!("{}/{}", self.bucket, self.key);
+            return Err(owners::unreachable(&key, "it is unknown whether the key exists"));
+        } else if reply.lacks_owners() {
+            eprintln!("{}", owners::STALE);
+        }
+        Ok(())
+    }
+
     /// The query that every request for a key begins with.
     pub fn query(&self, attempt: Duration) -> Query {
         let mut query = Query::default();

@@ -13,7 +13,7 @@ use crate::client::{Ask, Bounds, Client, Reply};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format};
 use crate::values::{CONTEXT, Key, TTL};
-use crate::{sanitize, siblings};
+use crate::{owners, sanitize, siblings};
 
 /// Arguments of `kvasir watch`.
 #[derive(Debug, Clone, Args)]
@@ -25,7 +25,8 @@ use crate::{sanitize, siblings};
 Prints one line for the present state and one for each change, until it is interrupted. It always
 reaches the newest state, but may skip states in between. Control characters are escaped, and
 binary values are summarized; `-o json` has the exact bytes. If a server fails, the next takes
-over; it gives up when none has answered for a wait plus --timeout.")]
+over; it gives up when none has answered for a wait plus --timeout. It waits for a restore to
+finish, and warns while no owner of the key responds.")]
 pub struct Watch {
     /// Bucket and key
     #[command(flatten)]
@@ -43,43 +44,84 @@ pub struct Watch {
 
 /// Between a response that showed nothing new and the next request, at least.
 const PAUSE: Duration = Duration::from_millis(100);
+/// The same while the key cannot be read.
+const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Follows a key.
 pub async fn watch(arguments: &Watch) -> Result<Exit, Failure> {
     let Watch { key, r, count, wait } = arguments;
     // The first read fails as quickly as `get` does.
     let first = key.target.client(key.timeout, false)?;
-    let query = || {
+    let target = |wait: Option<&Duration>| {
         let mut query = key.query(first.attempt());
         query.add("r", r.clone());
-        query
+        query.add("wait", wait.map(|wait| format!("{}ms", wait.as_millis())));
+        query.target(key)
     };
-    let mut last = state(first.ask(&Ask::get(query().target(key))).await?)?;
+    let mut last = state(first.ask(&Ask::get(target(None))).await?)?;
+    key.check_owners(&last)?;
     print(key, &last)?;
     let attempt = *wait + first.attempt();
     let bounds = Bounds { total: attempt + key.timeout, attempt, tries: 0 };
-    let client = key.target.dress(Client::new("--server", key.target.servers()?, bounds))?;
-    let mut waiting = query();
-    waiting.add("wait", Some(format!("{}ms", wait.as_millis())));
-    let mut printed = 1;
+    let client = Client::new("--server", key.target.servers()?, bounds).accepting_fallbacks();
+    let client = key.target.dress(client)?;
+    let (mut printed, mut has_context, mut warned) = (1, true, None);
     while count.is_none_or(|count| printed < count) {
-        let seen = [(CONTEXT, last.header(CONTEXT)), ("if-none-match", last.header(ETAG.as_str()))];
-        let headers = seen.into_iter().filter_map(|(name, value)| Some((name, value?.to_owned())));
-        let (ask, began) =
-            (Ask { headers: headers.collect(), ..Ask::get(waiting.target(key)) }, Instant::now());
+        let ask = match has_context {
+            true => Ask { headers: seen(&last), ..Ask::get(target(Some(wait))) },
+            false => Ask::get(target(None)),
+        };
+        let began = Instant::now();
         let reply = client.ask(&ask).await?;
-        if reply.status == 304 {
-            tokio::time::sleep_until(began + PAUSE).await;
-            continue;
+        let trouble = trouble(&reply);
+        if let Some(trouble) = trouble.filter(|_| warned != trouble) {
+            eprintln!("warning: {trouble}");
         }
-        let before = std::mem::replace(&mut last, state(reply)?);
-        // A deleted key changes once more, when its tombstone is erased.
-        if (before.status, last.status) != (404, 404) {
-            print(key, &last)?;
-            printed += 1;
+        warned = trouble;
+        if reply.lacks_owners() {
+            client.prefer_next();
+        }
+        let is_unknown = !has_context && reply.status == 404 && reply.lacks_owners();
+        if is_unknown || is_restoring(&reply) {
+            tokio::time::sleep_until(began + UNREADABLE_PAUSE).await;
+        } else if reply.status == 304 {
+            tokio::time::sleep_until(began + PAUSE).await;
+        } else if has_context && reply.status == 400 && reply.is_problem("bad_context") {
+            // A cluster that was restored from a backup does not know the contexts of the old one.
+            has_context = false;
+        } else {
+            let before = std::mem::replace(&mut last, state(reply)?);
+            has_context = true;
+            // A deleted key changes once more, when its tombstone is erased.
+            if (before.status, last.status) != (404, 404) {
+                print(key, &last)?;
+                printed += 1;
+            }
         }
     }
     Ok(Exit::Ok)
+}
+
+/// The headers that tell a node which state was printed last.
+fn seen(last: &Reply) -> Vec<(&'static str, String)> {
+    let seen = [(CONTEXT, last.header(CONTEXT)), ("if-none-match", last.header(ETAG.as_str()))];
+    seen.into_iter().filter_map(|(name, value)| Some((name, value?.to_owned()))).collect()
+}
+
+/// The status matters: a stored value may look like a problem.
+fn is_restoring(reply: &Reply) -> bool {
+    reply.status == 503 && reply.is_problem("restoring")
+}
+
+/// Why the key may have changed unnoticed.
+fn trouble(reply: &Reply) -> Option<&'static str> {
+    if is_restoring(reply) {
+        Some("a backup is being restored into the bucket; waiting until it has finished")
+    } else if reply.lacks_owners() {
+        Some("no owner of the key responds; changes may be missed until one is back")
+    } else {
+        None
+    }
 }
 
 /// A reply that shows a value, siblings, or that there is none.
@@ -104,6 +146,7 @@ fn print(key: &Key, reply: &Reply) -> Result<(), Failure> {
             "etag": reply.header(ETAG.as_str()),
             "ttl": reply.header(TTL),
             "context": reply.header(CONTEXT),
+            "owners": reply.header(owners::HEADER),
             "server": reply.server,
         });
         return output::say(&line.to_string());

@@ -10,6 +10,8 @@
 //!   the place of the first. A delete without
 //!   token may not, since it would remove what others wrote in between.
 //!
+//! A read that reached no owner is tried again like one that failed: another server may reach one.
+//!
 //! Connections are kept and reused. A server that did not answer rests for a moment, so that a
 //! long import does not wait for a dead node again and again.
 
@@ -28,8 +30,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use crate::failure::{Exit, Failure, may_be_stored};
-use crate::sanitize;
 use crate::servers::Server;
+use crate::{owners, sanitize};
 
 /// Says that a put was sent before and may be stored.
 const REPEATS: &str = "x-kvasir-repeats";
@@ -101,6 +103,11 @@ impl Reply {
         serde_json::from_slice::<Problem>(&self.body).is_ok_and(|problem| problem.code == code)
     }
 
+    /// Whether it is a read to which only fallback replicas responded.
+    pub fn lacks_owners(&self) -> bool {
+        self.header(owners::HEADER).is_some_and(|count| count.starts_with("0/"))
+    }
+
     /// The failure that an error answer stands for.
     pub fn failure(&self) -> Failure {
         let mut failure = Failure::answered(&self.server, self.status, &self.body);
@@ -152,6 +159,8 @@ pub struct Client {
     restore: Cell<Option<u64>>,
     /// Whether answers go to programs, which get every text as it came.
     for_programs: bool,
+    /// Whether a read that reached no owner is tried again.
+    seeks_owners: bool,
     /// The option that names the servers, for error messages.
     option: &'static str,
 }
@@ -207,6 +216,7 @@ impl Client {
             bearer: None,
             restore: Cell::new(None),
             for_programs: false,
+            seeks_owners: true,
             option,
         }
     }
@@ -252,6 +262,16 @@ impl Client {
     pub fn for_programs(mut self, yes: bool) -> Self {
         self.for_programs = yes;
         self
+    }
+
+    /// The same, but it returns a read that reached no owner at once.
+    pub fn accepting_fallbacks(self) -> Self {
+        Self { seeks_owners: false, ..self }
+    }
+
+    /// Has the next request begin with another server.
+    pub fn prefer_next(&self) {
+        self.preferred.set((self.preferred.get() + 1) % self.slots.len().max(1));
     }
 
     /// Reads the JSON of an answer. People see no text of it that their terminal would take for an order.
@@ -308,7 +328,11 @@ impl Client {
                     if !again {
                         return Ok(reply);
                     }
-                    story.last = Some(reply);
+                    // What fallback replicas hold is worth more than another server's error.
+                    if reply.lacks_owners() || !story.last.as_ref().is_some_and(Reply::lacks_owners)
+                    {
+                        story.last = Some(reply);
+                    }
                 }
                 Err(broken) => {
                     slot.rests_until.set(Some(Instant::now() + REST));
@@ -345,7 +369,7 @@ impl Client {
     /// Whether an answer asks for another try elsewhere.
     fn may_go_on(&self, reply: &Reply, ask: &Ask, story: &mut Scenario) -> bool {
         if !matches!(reply.status, 429 | 500 | 503 | 504) {
-            return false;
+            return self.seeks_owners && reply.lacks_owners();
         }
         let problem = serde_json::from_slice::<Problem>(&reply.body).ok();
         let changes = ask.method != Method::GET && ask.method != Method::HEAD;

@@ -20,10 +20,10 @@ use tokio::time::Instant;
 use super::client::Client;
 use super::failure::{Exit, Failure};
 use super::output::{self, Format};
-use super::pages::{Wanted, page};
+use super::pages::{Page, Wanted, partial_page};
 use super::progress::Progress;
 use super::state_file::PRIVATE;
-use super::{Target, duration};
+use super::{Target, duration, owners};
 use report::Report;
 use state::State;
 
@@ -43,7 +43,9 @@ data uses key_b64 and value_b64. A key with siblings is written as
 
 An export is not a snapshot. A key that exists throughout appears once; a key updated during the
 export has its old or new value. An interrupted export with --out resumes when run again.
-Progress is saved in FILE.kvasir-export, which is removed on completion.")]
+Progress is saved in FILE.kvasir-export, which is removed on completion.
+
+If no owner of some partition responds within --timeout, the export stops there and exits with 4.")]
 pub struct Export {
     /// Name of the bucket, 1 to 255 bytes
     pub bucket: String,
@@ -69,6 +71,9 @@ pub struct Export {
     /// Start over and overwrite the output file
     #[arg(long)]
     pub restart: bool,
+    /// Skip partitions of which no owner responds, with a warning, instead of failing
+    #[arg(long)]
+    pub partial: bool,
     /// How long to retry each request
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
     pub timeout: Duration,
@@ -80,16 +85,21 @@ pub struct Export {
 /// Exports a bucket.
 pub async fn export(arguments: &Export) -> Result<Exit, Failure> {
     let client = arguments.target.client(arguments.timeout, true)?;
+    let client = if arguments.partial { client.accepting_fallbacks() } else { client };
     let (mut out, earlier) = Out::open(arguments)?;
     if earlier.keys > 0 {
         let keys = output::grouped(earlier.keys);
         eprintln!("resuming the previous export after {keys} keys");
     }
-    let mut report = Report { resumed: earlier.keys, ..Report::default() };
+    let mut report =
+        Report { resumed: earlier.keys, skipped_partitions: earlier.has_gaps, ..Report::default() };
     let started = Instant::now();
     let outcome = run(arguments, &client, &mut out, (earlier, &mut report), started).await;
     let outcome = outcome.and_then(|()| out.finish());
-    report.complete = outcome.is_ok();
+    report.complete = outcome.is_ok() && !report.skipped_partitions;
+    if report.skipped_partitions {
+        eprintln!("warning: the export is incomplete: no owner of some partitions responded");
+    }
     let report = report.at(started.elapsed());
     match (arguments.target.output, &arguments.out) {
         // Standard output holds the lines.
@@ -115,10 +125,10 @@ async fn run(
         sloppy: arguments.sloppy,
         values: true,
     };
-    let mut progress = Progress::new();
+    let (mut progress, mut has_warned) = (Progress::new(), false);
     let mut interrupt = std::pin::pin!(tokio::signal::ctrl_c());
     loop {
-        let asked = page(client, &wanted, state.cursor.as_deref(), arguments.page);
+        let asked = partial_page(client, &wanted, state.cursor.as_deref(), arguments.page);
         let page = tokio::select! {
             biased;
             _ = &mut interrupt => Err(Failure::error(
@@ -127,7 +137,7 @@ async fn run(
             )),
             page = asked => page,
         };
-        let page = match page {
+        let page = match page.and_then(|page| accept(page, arguments)) {
             Ok(page) => page,
             Err(mut failure) => {
                 out.save(&state)?;
@@ -137,6 +147,9 @@ async fn run(
                 return Err(failure);
             }
         };
+        page.warn_of_fallbacks(&mut has_warned);
+        state.has_gaps |= page.lacks_owners();
+        report.skipped_partitions = state.has_gaps;
         for listed in &page.keys {
             let line = line::of(listed)?;
             report.note(listed, line.len());
@@ -154,6 +167,16 @@ async fn run(
         state.cursor = Some(next);
         out.save_if_due(&state)?;
     }
+}
+
+/// Refuses a page that lacks the keys of a partition, so that the export resumes before it.
+fn accept(page: Page, arguments: &Export) -> Result<Page, Failure> {
+    if arguments.partial || !page.lacks_owners() {
+        return Ok(page);
+    }
+    let next =
+        "wait until `kvasir status` shows them up, or skip their keys with --partial".to_owned();
+    Err(Failure { next, ..owners::unreachable("some partitions", "the export is incomplete") })
 }
 
 /// Where lines go.

@@ -24,8 +24,10 @@ pub struct Report {
     pub seconds: f64,
     /// Keys per second in this run.
     pub per_second: f64,
-    /// Whether the list came to its end.
+    /// Whether the list came to its end, and no partition was skipped.
     pub complete: bool,
+    /// Whether partitions were skipped because none of their owners responded.
+    pub skipped_partitions: bool,
 }
 
 impl Report {

@@ -31,13 +31,25 @@ pub struct State {
     /// Digest of the last of these bytes: another file of the same name is not truncated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tail: Option<String>,
+    /// Whether `--partial` has skipped partitions before the cursor.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_gaps: bool,
 }
 
 impl State {
     /// The beginning of an export.
     pub fn new(bucket: &str, prefix: Option<&str>) -> Self {
         let (bucket, prefix) = (bucket.to_owned(), prefix.unwrap_or_default().to_owned());
-        Self { format: FORMAT, bucket, prefix, cursor: None, bytes: 0, keys: 0, tail: None }
+        Self {
+            format: FORMAT,
+            bucket,
+            prefix,
+            cursor: None,
+            bytes: 0,
+            keys: 0,
+            tail: None,
+            has_gaps: false,
+        }
     }
 
     /// Reads a state file; none when there is none.
