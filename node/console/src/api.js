@@ -55,6 +55,9 @@ export async function onKey(bucket, key, item) {
   return result;
 }
 
+/** Whether only fallback replicas responded to a read. @param {BatchResult} result */
+export const lacksOwners = ({ owners }) => owners?.startsWith("0/") ?? false;
+
 /** @type {(what: string, error: unknown) => HTMLElement} */
 export function failure(what, error) {
   const { detail, hint } = error instanceof Refused ? error.problem : { detail: "the node did not respond", hint: undefined };

@@ -33,6 +33,13 @@ async function readBuckets() {
   return { all, defaults: list.defaults, isComplete: usage.complete };
 }
 
+/** The TTL in seconds that a bucket gives to a value without one. @param {Bytes} bucket */
+export async function defaultTtl(bucket) {
+  const { buckets, defaults } = /** @type {BucketList} */ (await call("data/buckets"));
+  const declared = Object.entries(buckets).find(([name]) => toUrl(fromUrl(name)) === toUrl(bucket));
+  return (declared?.[1] ?? defaults).ttl;
+}
+
 /** @param {Settings} settings */
 const ttl = (settings) => (settings.ttl ? duration(settings.ttl * 1000) : "None");
 
@@ -85,6 +92,8 @@ class Listing {
   keys = [];
   progress = 0;
   isSearching = true;
+  lacksOwners = false;
+  hasFallbacks = false;
   /** @type {unknown} */
   error;
 
@@ -104,6 +113,8 @@ class Listing {
         const cursor = this.next ? `&cursor=${encodeURIComponent(this.next)}` : "";
         const page = /** @type {Page} */ (await call(`${this.path}&limit=${PAGE_KEYS - this.keys.length}${cursor}`));
         Object.assign(this, { keys: [...this.keys, ...page.keys], next: page.next, progress: page.progress });
+        this.lacksOwners ||= page.owners === 0;
+        this.hasFallbacks ||= page.standins > 0;
         if (page.rest_ms && this.keys.length < PAGE_KEYS) await new Promise((resume) => setTimeout(resume, page.rest_ms));
       }
     } catch (error) {
@@ -112,6 +123,12 @@ class Listing {
     this.isSearching = false;
     redraw();
   }
+}
+
+/** @param {Listing} listing */
+function gaps({ lacksOwners, hasFallbacks }) {
+  if (lacksOwners) return notice("bad", h("strong", {}, "This list is incomplete. "), "No owner of some partitions responded, so their keys are missing.");
+  return hasFallbacks && notice("warn", "Fallback replicas responded for owners that are down, so keys may be missing or outdated.");
 }
 
 /** @type {(bucket: Bytes, listed: ListedKey) => Child[]} */
@@ -193,10 +210,11 @@ export function bucket(bucket, prefix, cursor) {
     }
   };
   const pageAt = (/** @type {string} */ at) => link("bucket", { bucket, prefix, cursor: utf8(at) });
-  const none = () => listing.next === null && !listing.error && h("p.empty", {}, cursor ? "No further keys." : prefix.length > 0 ? "No key has this prefix." : "This bucket is empty.");
+  const empty = cursor ? "No further keys." : prefix.length > 0 ? "No key has this prefix." : "This bucket is empty.";
+  const none = () => listing.next === null && !listing.error && h("p.empty", {}, listing.hasFallbacks ? "The replicas that responded hold no such keys." : empty);
   const draw = () => [
     h("div", {}, breadcrumbs(), h("h1.data", {}, printable(bucket))),
-    h("div.optional", {}, about.length > 0 && h("section.card.body", {}, facts(about)), listing.error !== undefined && failure("Cannot list the keys", listing.error)),
+    h("div.optional", {}, about.length > 0 && h("section.card.body", {}, facts(about)), gaps(listing), listing.error !== undefined && failure("Cannot list the keys", listing.error)),
     card(
       "Keys",
       "In ring order, not sorted",

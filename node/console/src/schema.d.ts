@@ -140,6 +140,9 @@ export interface Page {
   keys: ListedKey[];
   next: string | null;
   progress: number;
+  /** The fewest owners that responded in any partition. */
+  owners: number;
+  standins: number;
   rest_ms?: number;
 }
 
@@ -155,6 +158,8 @@ export interface BatchResult extends Partial<Problem> {
   status: number;
   context?: string | null;
   replicas?: string;
+  /** Those that took part in a read, such as `2/3`. */
+  owners?: string;
   siblings?: Sibling[];
 }
 

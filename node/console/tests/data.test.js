@@ -54,6 +54,44 @@ onPage("an edit survives polling, and never overwrites a write that the page has
   assert.equal(curl("list"), "milk,bread,eggs 200 text/plain");
 });
 
+onPage("a resolution is not written with an expiry that has passed", async (page) => {
+  await conflict("brief", { value: "lasting" }, { value: "fleeting", ttl: "12s" });
+  await page.show(keyView("default", "brief"));
+  await ofSibling(page, "fleeting", /Edit/).click();
+  await page.fill("#draft", "merged");
+  await until(() => "the sibling to expire", () => / 200 /.test(curl("brief")));
+  await press(page, "Resolve conflict");
+  await shows(page, ".notice", /Nothing was written.*has passed/);
+  assert.equal(curl("brief"), "lasting 200 text/plain");
+  await page.selectOption("#expiry", await page.locator("option", { hasText: "never expires" }).getAttribute("value"));
+  await press(page, "Resolve conflict");
+  await shows(page, ".notice", "The conflict is resolved");
+  await shows(page, ".card", /merged.*TTLNone/s);
+});
+
+onPage("a resolution says that the bucket's TTL applies, even one that was set meanwhile", async (page) => {
+  await conflict("key", { bucket: "later", value: "milk" }, { bucket: "later", value: "bread" });
+  await page.show(keyView("later", "key"));
+  await ofSibling(page, "milk", /Keep/).click();
+  await shows(page, "form", "never expires");
+  await fetch(`${cluster.http(0)}/v1/buckets/later`, { method: "PUT", body: '{"ttl": 7200}' });
+  await press(page, "Resolve conflict");
+  await shows(page, ".notice", /Nothing was written.*TTL has changed/);
+  await shows(page, "form", /expires after the bucket's TTL of 2\sh/);
+  await press(page, "Resolve conflict");
+  await shows(page, ".card", /TTL[12]\sh.* left/);
+});
+
+onPage("a resolution does not bring back a key that was deleted meanwhile", async (page) => {
+  await conflict("gone", { value: "milk" }, { value: "bread" });
+  await page.show(keyView("default", "gone"));
+  await ofSibling(page, "milk", /Keep/).click();
+  await fetch(`${cluster.http(1)}/v1/kv/default/gone`, { method: "DELETE" });
+  await press(page, "Resolve conflict");
+  await shows(page, ".notice", /Nothing was written.*was deleted/);
+  assert.match(curl("gone"), / 404 /);
+});
+
 onPage("binary values are edited as bytes, and invalid ones are not written", async (page) => {
   await conflict("blob", { value_b64: "AP8=" }, { value: "a\r\nb" });
   await page.show(keyView("default", "blob"));
