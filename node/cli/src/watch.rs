@@ -108,15 +108,17 @@ fn seen(last: &Reply) -> Vec<(&'static str, String)> {
     seen.into_iter().filter_map(|(name, value)| Some((name, value?.to_owned()))).collect()
 }
 
-/// The status matters: a stored value may look like a problem.
+/// A cluster that is restored is formed first. The status matters: a stored value may look like a problem.
 fn is_restoring(reply: &Reply) -> bool {
-    reply.status == 503 && reply.is_problem("restoring")
+    reply.status == 503 && (reply.is_problem("restoring") || reply.is_problem("not_formed"))
 }
 
 /// Why the key may have changed unnoticed.
 fn trouble(reply: &Reply) -> Option<&'static str> {
     if is_restoring(reply) {
-        Some("a backup is being restored into the bucket; waiting until it has finished")
+        Some(
+            "the cluster is being formed or a backup is being restored; waiting until that has finished",
+        )
     } else if reply.lacks_owners() {
         Some("no owner of the key responds; changes may be missed until one is back")
     } else {

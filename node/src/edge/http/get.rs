@@ -80,6 +80,8 @@ fn chosen(view: &View<'_>, wishes: &Wishes, outcome: &GetOutcome) -> Result<Answ
     };
     match conditions.judge(tag.as_deref()) {
         Verdict::Hold => {}
+        // 412 would say that the key has changed.
+        Verdict::MatchFailed if groups.is_empty() && outcome.responders.owners == 0 => {}
         Verdict::MatchFailed => {
             return Err(Problem::new(
                 Code::PreconditionFailed,
