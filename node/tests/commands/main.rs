@@ -4,6 +4,7 @@
 
 mod backup;
 mod dev;
+mod owners;
 mod ports;
 mod readme;
 mod reference;

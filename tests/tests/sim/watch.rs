@@ -247,3 +247,18 @@ fn watchers_leave_requests_and_connections_to_other_clients() {
         }
     });
 }
+
+#[test]
+fn a_watcher_frees_its_place_when_its_client_has_gone() {
+    run(async {
+        let sim =
+            Sim::formed(7, 1, 1, &["http.connections_max=4", "http.watch_connections=2"]).await;
+        for _ in 0..10 {
+            let ask = Ask::new(Method::GET, "/v1/kv/b/k?wait=60s");
+            let impatient = sim.client(SECOND).ask("n0:8098", ask).await;
+            assert!(impatient.is_err(), "{impatient:?}");
+        }
+        sleep(SECOND / 10).await;
+        assert_eq!(sim.metric(0, "kvasir_watchers").await, 0.0);
+    });
+}

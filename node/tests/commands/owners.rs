@@ -1,0 +1,118 @@
+//! The client commands while a key's owners are down, and watches on real connections.
+
+use crate::setup::run;
+
+/// Two nodes with one replica of each key, so that the first is the only fallback node of the second.
+const TWO_NODES: &str = r#"
+free_ports
+node() {
+  kvasir serve --set node.data_dir=node$1 --set node.machine=m$1 --set workers.count=1 \
+    --set "node.seeds=[\"127.0.0.1:$((BASE+100))\"]" --set http.listen=127.0.0.1:$((BASE+$1)) \
+    --set peer.listen=127.0.0.1:$((BASE+100+$1)) --set admin.listen=127.0.0.1:$((BASE+200+$1)) >log$1 2>&1 &
+}
+exits() { local code=0; "${@:2}" >out 2>said || code=$?; [ $code = $1 ] || { echo "$code: $*" >&2; cat said >&2; exit 1; }; }
+node 0; node 1; second=$!
+kvasir init --nodes 2 --replicas 1
+seq 60 | sed 's/.*/k&\tv/' >keys.tsv
+kvasir import keys.tsv --bucket b
+"#;
+
+#[test]
+fn commands_fail_or_warn_when_no_owner_responds() {
+    run(&format!(
+        r#"{TWO_NODES}
+        kill -9 $second; wait $second || true
+        exits 4 kvasir ls b -o json; grep 'listing is incomplete' said
+        lost=$(cut -f1 keys.tsv | grep -vxFf <(cut -d'"' -f4 out) | sed -n 1p)
+        exits 4 kvasir get b $lost; grep 'unknown whether the key exists' said
+        exits 4 kvasir watch b $lost
+        exits 4 kvasir bucket clear b --yes
+        exits 0 kvasir export b --partial --out part -o json
+        grep 'export is incomplete' said; grep '"complete": false' out
+        exits 4 kvasir export b --out all --page 2 --timeout 1s; grep -- --partial said
+        exits 0 kvasir del b $lost; grep 'may survive' said
+        kvasir put b $lost v
+        exits 0 kvasir get b $lost -o json; grep 'may be outdated' said; grep '"owners": "0/1"' out
+        node 1
+        exits 0 kvasir export b --out all
+        [ $(wc -l <all) = 60 ] && [ $(sort -u all | wc -l) = 60 ]"#
+    ));
+}
+
+#[test]
+fn watch_warns_while_no_owner_responds_and_prints_no_delete() {
+    run(&format!(
+        r#"{TWO_NODES}
+        kill -9 $second; wait $second || true
+        for key in $(cut -f1 keys.tsv); do kvasir get b $key || break; done
+        node 1; second=$!; soon kvasir get b $key
+        kvasir watch b $key --wait 500ms --count 2 >states 2>warnings & watch=$!
+        soon grep v states
+        kill -9 $second
+        soon grep 'no owner' warnings
+        node 1; soon kvasir get b $key --context-to context
+        kvasir put b $key w --context @context
+        wait $watch; [ "$(echo $(cat states))" = 'v w' ]"#
+    ));
+}
+
+#[test]
+fn watch_prints_the_value_of_a_restored_cluster() {
+    run(r#"
+        free_ports
+        kvasir serve --single-node >log 2>&1 & node=$!
+        ready; kvasir put b k saved; kvasir backup create place
+        kvasir get b k --context-to context; kvasir put b k later --context @context
+        kvasir watch b k --wait 200ms --timeout 15s --count 2 >states 2>warnings & watch=$!
+        soon grep later states
+        kill $node; wait $node; rm -r kvasir-data
+        kvasir serve >log 2>&1 &
+        kvasir init --replicas 1 --nodes 1 --await-restore
+        soon grep 'being restored' warnings
+        kvasir backup restore place
+        wait $watch; [ "$(echo $(cat states))" = 'later saved' ]"#);
+}
+
+#[test]
+fn a_request_that_is_pipelined_during_a_watch_is_answered_after_it() {
+    let said = run(r#"
+        free_ports
+        kvasir serve --single-node >log 2>&1 & ready
+        kvasir put b other value >/dev/null
+        exec 3<>/dev/tcp/127.0.0.1/$BASE
+        printf 'GET /v1/kv/b/k?wait=1s HTTP/1.1\r\nHost: x\r\n\r\n' >&3
+        sleep 0.3
+        printf 'GET /v1/kv/b/other HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n' >&3
+        cat <&3"#);
+    assert!(said.contains("HTTP/1.1 304") && said.ends_with("\r\n\r\nvalue"), "{said}");
+}
+
+#[test]
+fn the_data_routes_of_the_admin_port_count_owners_and_refuse_conditions() {
+    let said = run(r#"
+        free_ports
+        kvasir serve --single-node >log 2>&1 & ready
+        admin() { { printf '%s HTTP/1.0\r\nHost: localhost\r\n%b' "$@" >&0; cat; } <>/dev/tcp/127.0.0.1/$((BASE+200)); }
+        kvasir put b k kept
+        batch='[{"op":"delete","bucket":"b","key":"k"}]'
+        admin 'POST /v1/data/batch' "If-None-Match: *\r\nContent-Length: ${#batch}\r\n\r\n$batch"
+        admin 'GET /v1/data/kv/b' '\r\n'
+        kvasir get b k"#);
+    for expected in ["If-None-Match is not supported", "x-kvasir-owners: 1/1", "kept"] {
+        assert!(said.contains(expected), "{expected}: {said}");
+    }
+}
+
+#[test]
+fn a_watch_over_tls_ends_when_its_client_is_killed() {
+    run(r#"
+        free_ports
+        kvasir cert ca --out ca
+        kvasir cert node --ca-dir ca --out tls --name localhost
+        kvasir serve --single-node --set tls.dir=tls --set tls.admin=off >log 2>&1 & ready
+        watchers() { { printf 'GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n' >&0; cat; } <>/dev/tcp/127.0.0.1/$((BASE+200)) | grep -x "kvasir_watchers $1"; }
+        kvasir watch b k --wait 60s --server https://localhost:$BASE --ca ca/ca.crt & watch=$!
+        soon watchers 1
+        kill -9 $watch
+        soon watchers 0"#);
+}
