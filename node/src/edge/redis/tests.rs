@@ -34,7 +34,7 @@ use super::stats::RedisStats;
 use crate::backpressure::{Pressure, PressureStats, Share, Shares};
 use crate::coordinator::{
     Coordinator, DeleteOutcome, DeleteRequest, GetOutcome, GetRequest, Interpreter, KeysRequest,
-    ListPage, ListRequest, PutOutcome, PutRequest, RequestError, Tell, TransferError,
+    ListPage, ListRequest, PartState, PutOutcome, PutRequest, RequestError, Tell, TransferError,
     TransferOutcome, TransferRequest,
 };
 use crate::edge::access::Access;
@@ -105,7 +105,7 @@ impl Coordinator for Empty {
         Box::pin(async { Ok(TransferOutcome::NoSource) })
     }
 
-    fn state(&self, _: Node, _: Instant) -> LocalBoxFuture<'_, Option<String>> {
+    fn state(&self, _: Node, _: Instant) -> LocalBoxFuture<'_, Option<PartState>> {
         async { None }.boxed_local()
     }
 }
