@@ -98,6 +98,8 @@ fn every_read_response_counts_the_owners_that_took_part() {
         let both = request(Method::PUT, "/v1/kv/b/k?w=all&returnbody=true", "off");
         let both = send(&sim, host, both).await;
         assert_eq!((both.status, both.header(OWNERS)), (300, Some("3/3")));
+        // The first use of a database declares it, which needs a majority.
+        said(&sim.redis_client(10 * SECOND), host, "SET k v").await;
 
         split(&sim, &owners, &others);
         sleep(20 * SECOND).await;
