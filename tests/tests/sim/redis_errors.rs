@@ -52,6 +52,27 @@ fn flush_that_has_deleted_keys_never_says_tryagain() {
 }
 
 #[test]
+fn listing_in_a_minority_fails_instead_of_leaving_keys_out() {
+    run(async {
+        let database = cluster(5).await;
+        database.each(0, 200, "SET key# 1").await;
+        let owns = async |host| database.replica(host, "redis-0", "key0").await.unwrap().owner;
+        let mut side = Vec::new();
+        for host in 0..5 {
+            side.extend((!owns(host).await).then_some(host));
+        }
+        database.split(&side);
+        wait(20).await;
+        for command in ["KEYS *", "SCAN 0 COUNT 1000", "DBSIZE"] {
+            let reply = database.ask(side[0], command).await;
+            assert!(reply.starts_with("-TRYAGAIN no owner"), "{command}: {reply:.80}");
+        }
+        assert!(database.ask(side[0], "FLUSHDB").await.starts_with("-UNKNOWN"));
+        assert_eq!(database.ask(side[0], "SET key0 2").await, "OK");
+    });
+}
+
+#[test]
 fn watch_that_failed_discards_its_transaction() {
     run(async {
         let database = cluster(2).await;

@@ -29,6 +29,8 @@ const CURSOR_SHIFT: u32 = 11;
 const PAGE_TIME: Duration = Duration::from_millis(100);
 /// Many clients send INFO when they connect, so it does not wait long for other nodes.
 const INFO_TIMEOUT: Duration = Duration::from_millis(200);
+const NO_OWNER: &str = "TRYAGAIN no owner of some keys responded, so the result would be incomplete. \
+     try: another node, or kvasir status";
 const PARTLY_FLUSHED: &str = "some keys may have been deleted; repeat the command";
 
 /// Where a cursor points. A larger one is a whole hash, from a node of an earlier version.
@@ -63,7 +65,8 @@ impl<C: Coordinator + 'static> Port<C> {
         let _permit = self.gate.enter(ONE)?;
         let list = ListRequest::keys(bucket.clone(), from_hash, limit, self.deadline());
         let (prefix, page_time) = (prefix.clone(), Some(PAGE_TIME));
-        Ok(self.coordinator.list(ListRequest { prefix, cursor, page_time, ..list }).await?)
+        let page = self.coordinator.list(ListRequest { prefix, cursor, page_time, ..list }).await?;
+        if page.lacks_owners() { Err(Answer::Error(NO_OWNER.to_string())) } else { Ok(page) }
     }
 
     /// SCAN: some keys, and where to go on.
