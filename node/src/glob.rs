@@ -1,53 +1,211 @@
-//! Glob matching for `SCAN`, `KEYS`, `PSUBSCRIBE` and `CONFIG GET`.
+//! Glob matching for `SCAN`, `KEYS`, `PSUBSCRIBE` and `CONFIG GET`: `*`, `?`, `[a-z]`, `[^a]`, and a
+//! backslash that escapes the next byte.
+//!
+//! Stars divide a pattern into segments of fixed length. The first and the last are compared in
+//! place, and each other one takes its leftmost match, so nothing backtracks. That is linear, except
+//! for an inner segment with wildcards, which costs its length times the text's, divided by 64.
 
 use bytes::Bytes;
 
-/// Whether a text fits a pattern: `*`, `?`, `[a-z]`, `[^a]`, and a backslash before what stands for itself.
+/// The work that one command may spend on matching, in steps of a few nanoseconds.
+const COMMAND_STEPS: usize = 1 << 24;
+
+/// The budget of a [`Matcher`] is used up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("matching the pattern takes too long. try: a shorter pattern, or fewer wildcards")]
+pub struct TooCostly;
+
+/// Whether a text fits a pattern. Both must be of limited length; otherwise use a [`Matcher`].
 pub fn fits(pattern: &[u8], text: &[u8]) -> bool {
-    let (mut at, mut place, mut star) = (0, 0, None);
-    while place < text.len() {
-        match one(&pattern[at..], text[place]) {
-            Some(taken) if pattern[at] != b'*' => (at, place) = (at + taken, place + 1),
-            Some(_) => {
-                star = Some((at, place));
-                at += 1;
-            }
-            None => match star {
-                Some((after, from)) => {
-                    (at, place) = (after + 1, from + 1);
-                    star = Some((after, from + 1));
-                }
-                None => return false,
-            },
-        }
-    }
-    pattern[at..].iter().all(|byte| *byte == b'*')
+    Matcher::with_steps(usize::MAX).try_fits(pattern, text) == Ok(true)
 }
 
-/// How many bytes of the pattern stand for this byte; none if they do not.
-fn one(pattern: &[u8], byte: u8) -> Option<usize> {
-    match pattern {
-        [] => None,
-        [b'*' | b'?', ..] => Some(1),
-        [b'\\', next, ..] => (*next == byte).then_some(2),
-        [b'[', set @ ..] => {
-            let not = set.first() == Some(&b'^');
-            let set = &set[usize::from(not)..];
-            let end = set.iter().position(|byte| *byte == b']').unwrap_or(set.len());
-            let (mut rest, mut found) = (&set[..end], false);
-            while let Some((&first, after)) = rest.split_first() {
-                rest = after;
-                match after {
-                    [b'-', last, after @ ..] => {
-                        found |= (first.min(*last)..=first.max(*last)).contains(&byte);
-                        rest = after;
-                    }
-                    _ => found |= first == byte,
-                }
+/// Matches any number of patterns and texts within one budget.
+pub struct Matcher {
+    /// None once it is exceeded.
+    steps: Option<usize>,
+}
+
+impl Default for Matcher {
+    fn default() -> Self {
+        Self::with_steps(COMMAND_STEPS)
+    }
+}
+
+/// The part of a pattern up to the next star.
+struct Segment<'a> {
+    pattern: &'a [u8],
+    /// Of the texts that fit it.
+    length: usize,
+}
+
+impl Matcher {
+    pub fn with_steps(steps: usize) -> Self {
+        Self { steps: Some(steps) }
+    }
+
+    /// For filters. The results count only if [`Self::finish`] succeeds.
+    pub fn fits(&mut self, pattern: &[u8], text: &[u8]) -> bool {
+        self.try_fits(pattern, text) == Ok(true)
+    }
+
+    /// # Errors
+    /// Some text was not compared.
+    pub fn finish(self) -> Result<(), TooCostly> {
+        self.steps.map(drop).ok_or(TooCostly)
+    }
+
+    /// # Errors
+    /// The budget is used up.
+    pub fn try_fits(&mut self, mut pattern: &[u8], mut text: &[u8]) -> Result<bool, TooCostly> {
+        self.spend(1)?;
+        while let Some((token, rest)) = next_token(pattern) {
+            self.spend(token.len())?;
+            match text.split_first() {
+                Some((byte, after)) if accepts(token, *byte) => (pattern, text) = (rest, after),
+                _ => return Ok(false),
             }
-            (found != not).then_some((1 + usize::from(not) + end + 1).min(pattern.len()))
         }
-        [other, ..] => (*other == byte).then_some(1),
+        while let Some(after_star) = pattern.get(1..) {
+            let Some(segment) = self.segment(after_star, text.len())? else { return Ok(false) };
+            pattern = &after_star[segment.pattern.len()..];
+            if pattern.is_empty() {
+                return Ok(compare(segment.pattern, &text[text.len() - segment.length..]).is_ok());
+            }
+            let Some(at) = self.find(&segment, text)? else { return Ok(false) };
+            text = &text[at + segment.length..];
+        }
+        Ok(text.is_empty())
+    }
+
+    fn spend(&mut self, steps: usize) -> Result<(), TooCostly> {
+        self.steps = self.steps.and_then(|left| left.checked_sub(steps));
+        self.steps.map(drop).ok_or(TooCostly)
+    }
+
+    /// The first segment of a pattern; none if it needs a text longer than `length_max`.
+    fn segment<'a>(
+        &mut self,
+        pattern: &'a [u8],
+        length_max: usize,
+    ) -> Result<Option<Segment<'a>>, TooCostly> {
+        let (mut rest, mut length) = (pattern, 0);
+        while length <= length_max
+            && let Some((_, after)) = next_token(rest)
+        {
+            (rest, length) = (after, length + 1);
+        }
+        let pattern = &pattern[..pattern.len() - rest.len()];
+        self.spend(2 + pattern.len())?;
+        Ok((length <= length_max).then_some(Segment { pattern, length }))
+    }
+
+    /// Where a segment first occurs in a text that is at least as long.
+    fn find(&mut self, segment: &Segment<'_>, text: &[u8]) -> Result<Option<usize>, TooCostly> {
+        if memchr::memchr3(b'?', b'[', b'\\', segment.pattern).is_none() {
+            let found = memchr::memmem::find(text, segment.pattern);
+            self.spend(found.unwrap_or(text.len()) / 4)?;
+            return Ok(found);
+        }
+        let mut compared = 0;
+        for at in 0..=text.len() - segment.length {
+            // Most positions fail at once. If not, the tables of the other algorithm pay off.
+            if compared > 4 * at + 1_024 {
+                return Ok(self.shift_and(segment, &text[at..])?.map(|found| at + found));
+            }
+            let Err(steps) = compare(segment.pattern, &text[at..]) else { return Ok(Some(at)) };
+            self.spend(steps)?;
+            compared += steps;
+        }
+        Ok(None)
+    }
+
+    /// The Shift-And search: bit n of the state says that the segment's first n + 1 tokens fit the
+    /// text that was read last.
+    fn shift_and(
+        &mut self,
+        segment: &Segment<'_>,
+        text: &[u8],
+    ) -> Result<Option<usize>, TooCostly> {
+        let words = segment.length.div_ceil(64);
+        self.spend(256 * words)?;
+        let (mut by_byte, mut any) = (vec![0_u64; 256 * words], vec![0_u64; words]);
+        for (index, token) in tokens(segment.pattern).enumerate() {
+            let (word, bit) = (index / 64, 1 << (index % 64));
+            match token {
+                b"?" => any[word] |= bit,
+                [b'[', ..] => {
+                    self.spend(256 * token.len())?;
+                    let accepted = (0..=u8::MAX).filter(|byte| accepts(token, *byte));
+                    accepted.for_each(|byte| by_byte[usize::from(byte) * words + word] |= bit);
+                }
+                _ => by_byte[usize::from(token[token.len() - 1]) * words + word] |= bit,
+            }
+        }
+        let (mut state, last) = (vec![0_u64; words], 1 << ((segment.length - 1) % 64));
+        for (at, byte) in text.iter().enumerate() {
+            self.spend(words)?;
+            let (masks, mut carry) = (&by_byte[usize::from(*byte) * words..], 1);
+            for ((bits, mask), any) in state.iter_mut().zip(masks).zip(&any) {
+                (*bits, carry) = ((*bits << 1 | carry) & (mask | any), *bits >> 63);
+            }
+            if state[words - 1] & last != 0 {
+                return Ok(Some(at + 1 - segment.length));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Compares a segment with the beginning of a text. The error is how much of the segment was read.
+fn compare(segment: &[u8], text: &[u8]) -> Result<(), usize> {
+    let mut read = 0;
+    for (token, byte) in tokens(segment).zip(text) {
+        read += token.len();
+        if !accepts(token, *byte) {
+            return Err(read);
+        }
+    }
+    Ok(())
+}
+
+fn tokens(mut pattern: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let (token, rest) = next_token(pattern)?;
+        pattern = rest;
+        Some(token)
+    })
+}
+
+/// Splits off what stands for one byte; none at a star and at the end.
+fn next_token(pattern: &[u8]) -> Option<(&[u8], &[u8])> {
+    let length = match pattern {
+        [] | [b'*', ..] => return None,
+        [b'\\', _, ..] => 2,
+        [b'[', ..] => memchr::memchr(b']', pattern).map_or(pattern.len(), |end| end + 1),
+        _ => 1,
+    };
+    Some(pattern.split_at(length))
+}
+
+fn accepts(token: &[u8], byte: u8) -> bool {
+    let set = match token {
+        b"?" => return true,
+        [b'[', set @ ..] => set.strip_suffix(b"]").unwrap_or(set),
+        _ => return token.last() == Some(&byte),
+    };
+    let negated = set.first() == Some(&b'^');
+    let mut rest = &set[usize::from(negated)..];
+    loop {
+        let (first, last, after) = match rest {
+            [] => return negated,
+            [first, b'-', last, after @ ..] => (*first, *last, after),
+            [only, after @ ..] => (*only, *only, after),
+        };
+        if (first.min(last)..=first.max(last)).contains(&byte) {
+            return !negated;
+        }
+        rest = after;
     }
 }
 
@@ -59,7 +217,53 @@ pub fn beginning(pattern: &[u8]) -> Bytes {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+
+    /// Tries every length for every star.
+    fn by_backtracking(pattern: &[u8], text: &[u8]) -> bool {
+        match (next_token(pattern), text.split_first()) {
+            (Some((token, rest)), Some((byte, after))) => {
+                accepts(token, *byte) && by_backtracking(rest, after)
+            }
+            (Some(_), None) => false,
+            (None, _) if pattern.is_empty() => text.is_empty(),
+            (None, _) => (0..=text.len()).any(|at| by_backtracking(&pattern[1..], &text[at..])),
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn glob_agrees_with_backtracking(pattern in r"[ab*?\[\]^\\-]{0,8}", text in r"[ab\]*]{0,6}") {
+            let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
+            prop_assert_eq!(fits(pattern, text), by_backtracking(pattern, text));
+        }
+
+        #[test]
+        fn glob_finds_long_segments_with_wildcards(
+            pattern in r"\*(a|\?|\[ab\]|\[\^c\]|\\a){60,140}b\*c?",
+            text in "a{50,300}[bc]a{0,150}[bc]{0,2}",
+        ) {
+            let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
+            prop_assert_eq!(fits(pattern, text), by_backtracking(pattern, text));
+        }
+    }
+
+    #[test]
+    fn glob_work_is_linear_or_ends_at_the_budget() {
+        let (text, long) = ("a".repeat(450_000), "a".repeat(200_000));
+        for (pattern, outcome) in [
+            (format!("*{long}b"), Ok(false)),
+            (format!("*{long}b*"), Ok(false)),
+            (format!("*{long}*?{long}"), Ok(true)),
+            (format!("*?{long}b*"), Err(TooCostly)),
+        ] {
+            let mut matcher = Matcher::default();
+            assert_eq!(matcher.try_fits(pattern.as_bytes(), text.as_bytes()), outcome);
+            assert_eq!(matcher.finish(), outcome.map(drop));
+        }
+    }
 
     #[test]
     fn patterns_are_those_of_redis() {

@@ -18,6 +18,7 @@ pub mod serve;
 pub mod shared;
 pub mod small_files;
 mod socket;
+mod time_slice;
 pub mod tls;
 pub mod world;
 
