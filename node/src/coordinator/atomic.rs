@@ -2,38 +2,128 @@
 
 use bytes::Bytes;
 use kvasir_core::atomic::Draft;
-use kvasir_core::version::{Context, Leaf, Payload, Sibling, SiblingSet, Stamp, Step, Told, What};
+use kvasir_core::version::{
+    Context, Key, Leaf, Payload, Sibling, SiblingSet, Stamp, Step, Told, What,
+};
 
 use super::conditions::Conditions;
 use super::error::RequestError;
+use super::memory::Reservation;
 use super::metrics::Metrics;
 use super::plan::Plan;
-use super::queue::Outcome;
+use super::queue::Job;
 use super::request::{
     Acks, DeleteOutcome, DeleteRequest, Few, GetOutcome, KeyOutcome, KeyRequest, PutOutcome,
-    PutRequest,
+    PutRequest, UpdateRequest,
 };
+use super::steps::{RESULTS_MAX_BYTES, are_light, entries, results_too_large, take_sliced};
 use super::worker::Worker;
 use super::{put, update};
 use crate::replica::{Size, Writes};
+use crate::time_slice::in_turn;
 
 /// An absent key is watched for fewer generations than reclaim takes to erase a write.
 const WATCH_GENERATIONS: u64 = 2;
+/// Results up to this size are not refused because of other requests in the batch.
+const SMALL_RESULTS_BYTES: usize = 4 << 10;
 
-/// The acknowledgements in the outcome are left for the caller to fill in.
-pub(super) fn run(
-    worker: &Worker,
-    plan: &Plan,
-    request: &KeyRequest,
-    draft: &mut Draft,
-) -> Outcome {
-    match request {
-        KeyRequest::Put(request) => put(worker, plan, request, draft).map(KeyOutcome::Put),
-        KeyRequest::Delete(request) => delete(plan, request, draft).map(KeyOutcome::Delete),
-        KeyRequest::Update(request) => {
-            Ok(KeyOutcome::Update(steps(worker, plan, &request.steps, draft)))
+/// Why a request has left the draft as it was.
+pub(super) enum Halt {
+    /// Its deadline has passed, or is about to.
+    Late,
+    /// The attempt has to start over with this much memory.
+    NeedsMemory(usize),
+    Failed(RequestError),
+}
+
+impl From<RequestError> for Halt {
+    fn from(error: RequestError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+/// Runs the requests of one attempt.
+pub(super) struct Runner<'a, 'pool> {
+    pub worker: &'a Worker,
+    pub plan: &'a Plan,
+    pub memory: &'a mut Reservation<'pool>,
+    /// Whether the record is so large that even a simple request is costly.
+    pub is_large: bool,
+    /// Of the requests so far.
+    pub result_bytes: usize,
+}
+
+impl Runner<'_, '_> {
+    /// The acknowledgements in the outcome are left for the caller to fill in.
+    pub async fn run(&mut self, job: &Job, draft: &mut Draft) -> Result<KeyOutcome, Halt> {
+        let (worker, plan) = (self.worker, self.plan);
+        if let KeyRequest::Update(request) = &job.request {
+            let (key, told) = self.steps(request, draft).await?;
+            // Only now, so that a client that stopped waiting earlier knows that nothing was stored.
+            if !job.start() {
+                return Err(Halt::Late);
+            }
+            key.into_iter().for_each(|key| draft.apply(key));
+            return Ok(KeyOutcome::Update(told));
         }
-        KeyRequest::Get(_) => Err(RequestError::mismatch(false)),
+        let mut write = || match &job.request {
+            _ if !job.start() => Err(Halt::Late),
+            KeyRequest::Put(request) => Ok(KeyOutcome::Put(put(worker, plan, request, draft)?)),
+            KeyRequest::Delete(request) => Ok(KeyOutcome::Delete(delete(plan, request, draft)?)),
+            KeyRequest::Get(_) | KeyRequest::Update(_) => Err(RequestError::mismatch(false).into()),
+        };
+        if self.is_large { in_turn(job.request.deadline(), write).await } else { write() }
+    }
+
+    /// The key after the steps, and their results. No key if a watched one has changed.
+    async fn steps(
+        &mut self,
+        UpdateRequest { steps, deadline, .. }: &UpdateRequest,
+        draft: &Draft,
+    ) -> Result<(Option<Key>, Few<Told>), Halt> {
+        let (worker, plan, now_ms) = (self.worker, self.plan, draft.terms().now_ms);
+        let is_light = !self.is_large && are_light(steps, entries(draft.set()));
+        let begin = || {
+            let changed = |step: &Step| matches!(&step.what, What::Unchanged(watched) if !is_unchanged(plan, draft.set(), watched));
+            let watches = steps.iter().any(|step| step.what == What::Watch && step.shows);
+            Ok((!steps.iter().any(changed)).then(|| {
+                let key = draft.key().with_value_limit(worker.value_max_bytes);
+                (key, watches.then(|| fingerprint(plan, draft.set())))
+            }))
+        };
+        let mut bytes = 0;
+        let mut take = |state: &mut Option<(Key, Option<Bytes>)>, step: &Step| {
+            let Some((key, fingerprint)) = state else { return Ok(Told::default()) };
+            let told = match &step.what {
+                What::Watch => Told { value: fingerprint.clone(), ..key.take(step) },
+                _ => take(worker, plan, key, step, now_ms),
+            };
+            bytes += told.bytes();
+            self.make_room(key, bytes).map(|()| told)
+        };
+        let (state, told) = if is_light {
+            let mut state = begin()?;
+            let told = steps.iter().map(|step| take(&mut state, step)).collect::<Result<_, _>>()?;
+            (state, told)
+        } else {
+            Box::pin(take_sliced((steps, *deadline), begin, take)).await?.ok_or(Halt::Late)?
+        };
+        self.result_bytes += bytes;
+        Ok((state.map(|(key, _)| key), told))
+    }
+
+    /// Reserves memory for the key, and for a request whose results take `bytes` so far.
+    fn make_room(&mut self, key: &Key, bytes: usize) -> Result<(), Halt> {
+        let results = self.result_bytes + bytes;
+        if bytes > RESULTS_MAX_BYTES {
+            Err(results_too_large().into())
+        } else if results > RESULTS_MAX_BYTES && bytes > SMALL_RESULTS_BYTES {
+            Err(RequestError::Overloaded { retry_after_ms: 100 }.into())
+        } else if self.memory.try_grow(key.bytes() + results) {
+            Ok(())
+        } else {
+            Err(Halt::NeedsMemory(key.bytes() + results))
+        }
     }
 }
 
@@ -134,37 +224,19 @@ fn check(plan: &Plan, conditions: &Conditions, draft: &Draft) -> Result<(), Requ
     })
 }
 
-fn steps(worker: &Worker, plan: &Plan, steps: &[Step], draft: &mut Draft) -> Few<Told> {
-    let changed = |step: &Step| matches!(&step.what, What::Unchanged(watched) if !is_unchanged(plan, draft.set(), watched));
-    if steps.iter().any(changed) {
-        return steps.iter().map(|_| Told::default()).collect();
-    }
-    let watches = steps.iter().any(|step| step.what == What::Watch && step.shows);
-    let fingerprint = watches.then(|| fingerprint(plan, draft.set()));
-    let now_ms = draft.terms().now_ms;
+/// Takes a step, which may be a script.
+fn take(worker: &Worker, plan: &Plan, key: &mut Key, step: &Step, now_ms: u64) -> Told {
     let expiry_ms = update::default_expiry_ms(plan.settings.ttl, now_ms);
-    draft.update(|key| {
-        let take = |step: &Step| match &step.what {
-            What::Watch => Told { value: fingerprint.clone(), ..key.take(step) },
-            What::Script(script) => {
-                let before = key.clone();
-                let ran = worker.interpreter.run(script, plan.key.key(), now_ms, &mut |step| {
-                    update::take(key, step, expiry_ms)
-                });
-                if ran.is_err() {
-                    Metrics::count(&worker.metrics.scripts_aborted);
-                    *key = before;
-                }
-                Told {
-                    done: ran.is_ok(),
-                    value: Some(ran.unwrap_or_else(|reply| reply)),
-                    ..Told::default()
-                }
-            }
-            _ => update::take(key, step, expiry_ms),
-        };
-        steps.iter().map(take).collect()
-    })
+    let What::Script(script) = &step.what else { return update::take(key, step, expiry_ms) };
+    let before = key.clone();
+    let ran = worker
+        .interpreter
+        .run(script, plan.key.key(), now_ms, &mut |step| update::take(key, step, expiry_ms));
+    if ran.is_err() {
+        Metrics::count(&worker.metrics.scripts_aborted);
+        *key = before;
+    }
+    Told { done: ran.is_ok(), value: Some(ran.unwrap_or_else(|reply| reply)), ..Told::default() }
 }
 
 /// The digest of the set, and the generation in which it was read.

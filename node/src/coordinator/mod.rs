@@ -8,7 +8,7 @@
 //! | rename and copy | `transfer` with `exclusive` |
 //! | one batch per key at a time | `serial` with `queue`, `lease` and `lease_table` |
 //! | atomic operations | `paxos`, `vote`, `atomic` |
-//! | turn a request into operations | `put`, `delete`, `update`, `overwrite` |
+//! | turn a request into operations | `put`, `delete`, `update`, `overwrite`; `steps` and `memory` bound the work |
 //! | operations | `read` with `quorum_read`, `fetch` and `read_repair`; `write` with `replicate` and `relay` |
 //! | count responses, hedge, fall back | `quorum`, `fallback`, `latency` |
 //! | one frame per peer | `outbox`, `inbox` |
@@ -40,6 +40,7 @@ mod latency;
 mod lease;
 mod lease_table;
 mod list;
+mod memory;
 mod metrics;
 mod outbox;
 mod overwrite;
@@ -61,6 +62,7 @@ mod scan;
 mod script_cache;
 mod serial;
 mod state;
+mod steps;
 mod survey;
 mod transfer;
 mod transfer_request;
@@ -87,6 +89,7 @@ pub use error::RequestError;
 pub use metrics::Metrics;
 pub use request::*;
 pub use script_cache::ScriptCache;
+pub use steps::exceed_a_frame;
 pub use survey::survey;
 pub use transfer_request::{TransferError, TransferOutcome, TransferRequest};
 pub use worker::{Serial, Worker};

@@ -1,6 +1,7 @@
 //! Runs a batch of atomic requests on one key: prepare, run, accept, commit (`kvasir_core::atomic`), and again after a rival
 //! or a new cluster document.
 
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -10,22 +11,25 @@ use kvasir_core::quorum::Level;
 use kvasir_core::version::{Ballot, SiblingSet};
 use tokio::time::{Instant, sleep};
 
-use super::atomic;
+use super::atomic::{Halt, Runner};
 use super::error::RequestError;
+use super::memory::Reservation;
 use super::metrics::Metrics;
 use super::plan::{Options, Plan};
 use super::queue::{Job, Outcome};
 use super::quorum::Stop;
 use super::request::{Acks, Durability, KeyOutcome};
+use super::steps::give_up_at;
 use super::vote::{self, Lost};
 use super::worker::Worker;
 use super::write;
 use crate::planted::Bug;
+use crate::time_slice::{in_turn, pause, timed};
 
 /// The pause after a preemption doubles up to this.
 const BACKOFF_MAX: Duration = Duration::from_millis(32);
-/// After running requests for this long, a batch lets the worker's other tasks run.
-const SLICE: Duration = Duration::from_millis(1);
+/// Work on a record of this size is done in time slices.
+const LARGE_RECORD_BYTES: usize = 32 << 10;
 
 /// The outcome of each job, or why the batch failed.
 pub(super) async fn run(
@@ -35,7 +39,9 @@ pub(super) async fn run(
     deadline: Instant,
 ) -> Result<Vec<Outcome>, RequestError> {
     let options = commit_options(&plan, jobs[0].request.level(), deadline)?;
-    let mut batch = Batch { worker, jobs, options, ballots: Vec::new(), outcomes: Vec::new() };
+    let memory = worker.serial.round_memory.reservation();
+    let (ballots, outcomes) = (Vec::new(), Vec::new());
+    let mut batch = Batch { worker, jobs, options, memory, ballots, outcomes };
     let result = batch.run(plan).await;
     let (metrics, may_be_stored) = (&worker.metrics, !batch.ballots.is_empty());
     let counter = match &result {
@@ -67,10 +73,18 @@ struct Batch<'a> {
     worker: &'a Worker,
     jobs: &'a [Job],
     options: Options,
+    memory: Reservation<'a>,
     /// The attempts in which the requests were run and proposed. Any of them may be chosen.
     ballots: Vec<Ballot>,
     /// Of each of those attempts.
     outcomes: Vec<Vec<Outcome>>,
+}
+
+/// How an attempt ended, unless it was lost.
+enum Attempt {
+    Done(Vec<Outcome>),
+    /// It proposed nothing, and has to be repeated with this much memory.
+    NeedsMemory(usize),
 }
 
 impl Batch<'_> {
@@ -80,7 +94,12 @@ impl Batch<'_> {
             let ballot = worker.serial.acceptor.next_ballot(plan.route.version);
             Metrics::count(&worker.metrics.atomic_rounds);
             match self.attempt(&plan, ballot).await {
-                Ok(outcomes) => return Ok(outcomes),
+                Ok(Attempt::Done(outcomes)) => return Ok(outcomes),
+                Ok(Attempt::NeedsMemory(bytes)) => {
+                    if !self.memory.wait_for(bytes, give_up_at(deadline)).await {
+                        return Err(plan.expired(false));
+                    }
+                }
                 Err(Lost::Stopped(Stop::Failed(error))) => return Err(error),
                 Err(Lost::Stopped(Stop::Replan(epoch))) => {
                     let new = worker.replan(&plan, epoch, deadline).await?;
@@ -102,7 +121,7 @@ impl Batch<'_> {
         }
     }
 
-    async fn attempt(&mut self, plan: &Rc<Plan>, ballot: Ballot) -> Result<Vec<Outcome>, Lost> {
+    async fn attempt(&mut self, plan: &Rc<Plan>, ballot: Ballot) -> Result<Attempt, Lost> {
         let (worker, deadline) = (self.worker, self.options.deadline);
         let terms = Terms {
             incarnation: plan.incarnation(),
@@ -111,15 +130,25 @@ impl Batch<'_> {
             window_ms: worker.serial.window_ms,
         };
         let mut promised = vote::prepare(worker, plan, ballot, deadline).await?;
-        let mut draft = Draft::new(ballot, &promised.sets, terms)
-            .map_err(|error| Stop::Failed(error.into()))?;
+        let bytes = promised.sets.iter().map(|set| set.len()).max().unwrap_or(0);
+        if !self.memory.try_grow(bytes) {
+            return Ok(Attempt::NeedsMemory(bytes));
+        }
+        let is_large = bytes >= LARGE_RECORD_BYTES;
+        let decode = || Draft::new(ballot, &promised.sets, terms);
+        let draft = if is_large { in_turn(deadline, decode).await } else { decode() };
+        let mut draft = draft.map_err(|error| Stop::Failed(error.into()))?;
         if draft.set().incarnation() > terms.incarnation {
             return Err(Stop::Replan(draft.set().incarnation()).into());
         }
         let attempt = match draft.receipt(&self.ballots) {
             Receipt::Included(attempt) if !worker.planted.is(Bug::IgnoreReceipts) => Ok(attempt),
             Receipt::Forgotten => return Err(Stop::Failed(RequestError::mismatch(true)).into()),
-            _ => Err(self.run_requests(plan, &mut draft).await),
+            _ => match timed(pin!(self.run_requests(plan, &mut draft, is_large))).await {
+                Ok(outcomes) => Err(outcomes),
+                Err(Halt::NeedsMemory(bytes)) => return Ok(Attempt::NeedsMemory(bytes)),
+                Err(_) => return Err(Stop::Failed(plan.expired(false)).into()),
+            },
         };
         let is_stable = plan.owners.iter().all(|owner| !owner.moving && owner.health == 0);
         if is_stable && draft.is_settled(&promised.sets, promised.sets.len()) {
@@ -129,10 +158,9 @@ impl Batch<'_> {
                 let owners = plan.owners.iter().map(|owner| owner.node).collect();
                 let outcomes =
                     attempt.map_or_else(|new| new, |attempt| self.outcomes.swap_remove(attempt));
-                return Ok(acknowledged(
-                    outcomes,
-                    &Acks { owners, standins: Vec::new(), durability: self.options.durability },
-                ));
+                let durability = self.options.durability;
+                let acks = Acks { owners, standins: Vec::new(), durability };
+                return Ok(Attempt::Done(acknowledged(outcomes, &acks)));
             }
         }
         let attempt = attempt.unwrap_or_else(|outcomes| {
@@ -143,23 +171,33 @@ impl Batch<'_> {
         let proposal = draft.propose();
         vote::accept(worker, plan, (proposal.open().encode().into(), &promised), deadline).await?;
         let acks = self.commit(plan, &proposal.committed()).await.map_err(Stop::Failed)?;
-        Ok(acknowledged(self.outcomes.swap_remove(attempt), &acks))
+        Ok(Attempt::Done(acknowledged(self.outcomes.swap_remove(attempt), &acks)))
     }
 
-    async fn run_requests(&self, plan: &Plan, draft: &mut Draft) -> Vec<Outcome> {
-        let (mut outcomes, mut slice) = (Vec::with_capacity(self.jobs.len()), Instant::now());
+    /// Fails if the attempt lacks memory, or if it is late for all requests.
+    async fn run_requests(
+        &mut self,
+        plan: &Plan,
+        draft: &mut Draft,
+        is_large: bool,
+    ) -> Result<Vec<Outcome>, Halt> {
+        let (worker, memory) = (self.worker, &mut self.memory);
+        let mut runner = Runner { worker, plan, memory, is_large, result_bytes: 0 };
+        let (mut outcomes, mut late) = (Vec::with_capacity(self.jobs.len()), 0);
         draft.include();
         for job in self.jobs {
-            outcomes.push(match job.start() {
-                true => atomic::run(self.worker, plan, &job.request, draft),
-                false => Err(plan.expired(!self.ballots.is_empty())),
+            pause().await;
+            outcomes.push(match runner.run(job, draft).await {
+                Ok(outcome) => Ok(outcome),
+                Err(Halt::Failed(error)) => Err(error),
+                Err(Halt::Late) => {
+                    late += 1;
+                    Err(plan.expired(!self.ballots.is_empty()))
+                }
+                Err(halt @ Halt::NeedsMemory(_)) => return Err(halt),
             });
-            if slice.elapsed() >= SLICE {
-                tokio::task::yield_now().await;
-                slice = Instant::now();
-            }
         }
-        outcomes
+        if late == outcomes.len() { Err(Halt::Late) } else { Ok(outcomes) }
     }
 
     async fn commit(&self, plan: &Rc<Plan>, set: &SiblingSet) -> Result<Acks, RequestError> {

@@ -12,6 +12,7 @@ use super::overwrite;
 use super::plan::{Options, Plan};
 use super::read::read;
 use super::request::Few;
+use super::steps::{Results, are_light, estimate, lazy_entries, reserve, take_sliced};
 use super::worker::Worker;
 use crate::replica::{Order, Writes};
 
@@ -48,6 +49,9 @@ pub(super) async fn apply(
     before: Option<LazySet>,
     options: &Options,
 ) -> Result<Few<Told>, RequestError> {
+    if !are_light(steps, before.as_ref().map_or(0, lazy_entries)) {
+        return Box::pin(apply_sliced(worker, plan, steps, before, options)).await;
+    }
     let (told, mut order) = {
         let now_ms = worker.replica.key_now_ms();
         let before = before.map(|set| set.for_steps(steps, now_ms)).transpose()?;
@@ -56,6 +60,37 @@ pub(super) async fn apply(
     if let Some(order) = &mut order {
         order.incarnation = plan.incarnation();
         overwrite::write(worker, plan, order, options).await?;
+    }
+    Ok(told)
+}
+
+/// The same for steps that may take long or need much memory. All APPENDs and SETRANGEs come here.
+async fn apply_sliced(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    steps: &[Step],
+    before: Option<LazySet>,
+    options: &Options,
+) -> Result<Few<Told>, RequestError> {
+    let _memory = reserve(worker, plan, estimate(steps, before.as_ref()), options.deadline).await?;
+    let (now_ms, was_read) = (worker.replica.key_now_ms(), before.is_some());
+    let (expiry_ms, mut results) =
+        (default_expiry_ms(plan.settings.ttl, now_ms), Results::default());
+    let begin = || {
+        let set = before.map(|set| set.for_steps(steps, now_ms)).transpose()?;
+        let set = set.unwrap_or_default();
+        Ok((Key::of(&set, now_ms).with_value_limit(worker.value_max_bytes), set))
+    };
+    let take = |(key, _): &mut (Key, SiblingSet), step: &Step| {
+        results.admit(step, || take(key, step, expiry_ms))
+    };
+    let (told, change) = match take_sliced((steps, options.deadline), begin, take).await? {
+        Some(((key, set), told)) => (told, key.change(&set)),
+        None => return Err(plan.expired(false)),
+    };
+    if let Some(change) = change {
+        let mut order = Order { incarnation: plan.incarnation(), ..order(change, was_read) };
+        overwrite::write(worker, plan, &mut order, options).await?;
     }
     Ok(told)
 }

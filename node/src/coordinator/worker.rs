@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::error::RequestError;
 use super::latency::Latencies;
 use super::lease_table::LeaseTable;
+use super::memory::Pool;
 use super::metrics::Metrics;
 use super::placement::{Placement, Placements};
 use super::plan::Plan;
@@ -54,6 +55,8 @@ pub struct Worker {
     /// Shared by all workers.
     pub watches: Arc<Watches>,
     pub interpreter: Rc<dyn Interpreter>,
+    /// `redis.value_max_bytes`, which also limits what APPEND and SETRANGE produce.
+    pub value_max_bytes: usize,
     /// A bug planted by a test.
     pub planted: Planted,
 }
@@ -64,6 +67,10 @@ pub struct Serial {
     pub scripts: Arc<ScriptCache>,
     pub(super) queues: Queues,
     pub(super) leases: LeaseTable,
+    /// For the values and results of atomic rounds.
+    pub(super) round_memory: Pool,
+    /// For the results of other steps.
+    pub(super) result_memory: Pool,
     /// See [`kvasir_core::atomic::Terms::window_ms`].
     pub(super) window_ms: u64,
 }
@@ -77,6 +84,9 @@ impl Serial {
             scripts: Arc::default(),
             queues: Queues::new(random),
             leases: LeaseTable::default(),
+            // A round holds about six copies of its value.
+            round_memory: Pool::new(32 << 20),
+            result_memory: Pool::new(64 << 20),
             window_ms,
         }
     }

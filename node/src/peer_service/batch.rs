@@ -25,6 +25,7 @@ use tokio::time::Instant;
 use super::{Handler, ON_ITS_WAY, not_formed, set_of};
 use crate::batcher::run_now;
 use crate::coordinator::wire::{Answer, Order};
+use crate::coordinator::{KeyOutcome, exceed_a_frame};
 use crate::peer::{Delta, Incoming, Item, Operation, Refusal, Replies, Reply, Route, Told, encode};
 use crate::replica::local::{Updated, applied};
 use crate::replica::{Duty, Formed, Pass, View};
@@ -244,8 +245,14 @@ impl<'a> Scope<'a> {
             .map_err(|error| Refusal::Malformed(error.to_string()))?;
         let worker = &*self.handler.worker;
         Ok(run(async move {
-            let answer = Answer::from(worker.coordinate_forwarded(&request, as_fallback).await);
-            Ok(Reply::Coordinated(encode(&answer).into()))
+            let outcome = worker.coordinate_forwarded(&request, as_fallback).await;
+            // Results share the stored value, but their encoding would copy it for each.
+            if let Ok(KeyOutcome::Update(told)) = &outcome
+                && exceed_a_frame(told)
+            {
+                return Err(Refusal::Unknown("the results do not fit a frame".to_string()));
+            }
+            Ok(Reply::Coordinated(encode(&Answer::from(outcome)).into()))
         }))
     }
 

@@ -115,6 +115,7 @@ pub(super) fn node(number: u8, document: Document, net: &MemoryNet) -> Handler {
         fetch: Rc::new(|_, _| {}),
         serial: Arc::new(serial(&replica)),
         interpreter: Rc::new(crate::edge::redis::lua::Lua::new(1_000)),
+        value_max_bytes: 1_000,
         watches: Arc::default(),
         planted: Planted::default(),
     });

@@ -567,6 +567,7 @@ fn new_coordinator(
         serial: shared.serial.clone(),
         watches: shared.watches.clone(),
         interpreter,
+        value_max_bytes: shared.config.redis_value_max_bytes().bytes(),
         fetch: {
             let control = shared.control.clone();
             Rc::new(move |holder, epoch| control.pull(holder, epoch))

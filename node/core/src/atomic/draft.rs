@@ -125,12 +125,22 @@ impl Draft {
 
     /// Runs Redis commands on the key, and writes what they leave.
     pub fn update<T>(&mut self, commands: impl FnOnce(&mut Key) -> T) -> T {
-        let mut key = Key::atomic(&self.set, self.terms.now_ms);
+        let mut key = self.key();
         let out = commands(&mut key);
+        self.apply(key);
+        out
+    }
+
+    /// A copy of the key for Redis commands. Dropping it discards what they did.
+    pub fn key(&self) -> Key {
+        Key::atomic(&self.set, self.terms.now_ms)
+    }
+
+    /// Writes what commands did to [`Self::key`]. The draft must not have changed since.
+    pub fn apply(&mut self, key: Key) {
         if let Some(change) = key.change(&self.set) {
             self.put(change.covers, change.leaves);
         }
-        out
     }
 
     /// Writes `leaves` in the place of what `covers` names. Returns the dot of the last.

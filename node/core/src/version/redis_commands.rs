@@ -22,7 +22,7 @@ mod change;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use rand::seq::index::sample;
@@ -48,8 +48,8 @@ struct Cell {
     sum: Option<i128>,
     /// Those that steps added.
     added: i128,
-    /// They made it: there was neither a text nor an increment.
-    made: bool,
+    /// Whether a step added to it, even if the total is 0.
+    counted: bool,
 }
 
 impl Cell {
@@ -70,17 +70,17 @@ impl Cell {
     }
 
     fn add(&mut self, by: i64) {
-        self.made |= self.text.is_none() && self.sum.is_none();
+        self.counted = true;
         self.sum = Some(self.sum.unwrap_or(0) + i128::from(by));
         self.added += i128::from(by);
     }
 
-    /// How many increments are to be written, up or down. A number that steps made and brought back to 0 is there all the
-    /// same.
+    /// How many increments are to be written, up or down. A total of 0 is written too: it may
+    /// have created the number, and a `WATCH` must see it.
     fn increments(&self) -> impl Iterator<Item = (bool, u64)> {
         // The numbers before and after have 64 bits, and so has their distance.
         let (down, amount) = (self.added < 0, self.added.unsigned_abs() as u64);
-        let nought = (self.made && amount == 0).then_some([(false, 1), (true, 1)]);
+        let nought = (self.counted && amount == 0).then_some([(false, 1), (true, 1)]);
         nought.into_iter().flatten().chain((amount > 0).then_some((down, amount)))
     }
 }
@@ -121,6 +121,8 @@ pub struct Key {
     wrote: Wrote,
     /// Sums are written as values, not as increments.
     atomic: bool,
+    /// Up to which length APPEND and SETRANGE may write.
+    value_max_bytes: usize,
 }
 
 impl Key {
@@ -129,7 +131,9 @@ impl Key {
         let sight = set.sight(now_ms);
         let (text, parts, wrote) = (Cell::default(), BTreeMap::new(), Wrote::default());
         let (kind, ends_ms) = (sight.kind, sight.ends_ms);
-        let mut key = Self { now_ms, kind, text, parts, bytes: 0, ends_ms, wrote, atomic: false };
+        let (atomic, value_max_bytes) = (false, VALUE_HARD_MAX_BYTES);
+        let mut key =
+            Self { now_ms, kind, text, parts, bytes: 0, ends_ms, wrote, atomic, value_max_bytes };
         key.text.text = sight.text.and_then(|(_, sibling)| sibling.payload.value().cloned());
         if kind.is_none_or(|kind| kind == Kind::Text) && set.counts().is_empty() {
             return key;
@@ -160,6 +164,17 @@ impl Key {
     /// The same for commands that no other atomic command runs beside.
     pub(crate) fn atomic(set: &SiblingSet, now_ms: u64) -> Self {
         Self { atomic: true, ..Self::of(set, now_ms) }
+    }
+
+    /// Lowers the length to which steps may extend a string.
+    #[must_use]
+    pub fn with_value_limit(self, max_bytes: usize) -> Self {
+        Self { value_max_bytes: self.value_max_bytes.min(max_bytes), ..self }
+    }
+
+    /// The approximate size of its value, hash or set.
+    pub fn bytes(&self) -> usize {
+        self.bytes + self.text.text.as_ref().map_or(0, Bytes::len)
     }
 
     /// What removes the entries that have expired by `now_ms`; none unless the key's TTL is over.
@@ -325,16 +340,24 @@ impl Key {
 
     fn write(&mut self, place: Option<u64>, bytes: &Bytes) -> Result<(), Wrong> {
         self.fits(Kind::Text)?;
-        let mut value = self.value().unwrap_or_default().to_vec();
-        let place = place.unwrap_or(value.len() as u64);
+        let old = self.value().unwrap_or_default();
+        let place = place.unwrap_or(old.len() as u64);
         let end = place.saturating_add(bytes.len() as u64);
-        if end > VALUE_HARD_MAX_BYTES as u64 {
+        if end > self.value_max_bytes as u64 {
             return Err(Wrong::Length);
         }
         let (place, end) = (place as usize, end as usize);
+        // Without this reference, a value that an earlier step wrote is changed in place, so a run
+        // of APPENDs copies it once.
+        self.text.text = None;
+        let mut value = old.try_into_mut().unwrap_or_else(|shared| {
+            let mut copy = BytesMut::with_capacity(shared.len().max(end));
+            copy.extend_from_slice(&shared);
+            copy
+        });
         value.resize(value.len().max(end), 0);
         value[place..end].copy_from_slice(bytes);
-        self.replace(value.into(), true);
+        self.replace(value.freeze(), true);
         Ok(())
     }
 
@@ -367,7 +390,6 @@ impl Key {
         match (by, old) {
             // Nothing that could be counted would be left.
             (0, None) => self.rewrite(field, sum.clone())?,
-            (0, Some(_)) => {}
             _ if self.atomic => self.add_to_text(field, by, &sum)?,
             _ => self.counter(field)?.add(by),
         }

@@ -139,7 +139,7 @@ pub enum Wrong {
     Overflow,
     /// The sum would have no end.
     Endless,
-    /// The value would be longer than any may be.
+    /// The value would exceed its size limit.
     Length,
     /// The hash or set would be larger than one may be.
     Size,
@@ -169,10 +169,24 @@ pub struct Told {
 }
 
 impl Told {
-    /// Bytes of what it shows.
+    /// The memory that each of [`Self::parts`] takes beside its name and value.
+    pub const PART_BYTES: usize = size_of::<(Bytes, Option<Bytes>)>();
+
+    /// Stands for the result of a read that was skipped for lack of memory. Nodes of earlier
+    /// versions report it as a size error.
+    pub fn withheld() -> Self {
+        Self { wrong: Some(Wrong::Size), length: u64::MAX, ..Self::default() }
+    }
+
+    /// Whether it is [`Self::withheld`].
+    pub fn is_withheld(&self) -> bool {
+        self.length == u64::MAX
+    }
+
+    /// The memory of what it shows.
     pub fn bytes(&self) -> usize {
         let part = |(name, value): &(Bytes, Option<Bytes>)| {
-            name.len() + value.as_ref().map_or(0, Bytes::len)
+            Self::PART_BYTES + name.len() + value.as_ref().map_or(0, Bytes::len)
         };
         self.value.as_ref().map_or(0, Bytes::len) + self.parts.iter().map(part).sum::<usize>()
     }

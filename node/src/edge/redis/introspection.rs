@@ -66,7 +66,8 @@ pub fn memory(args: &[Bytes], _: u64) -> Result<Planned, Answer> {
         (b"USAGE", Some(key)) => {
             let about = key.len() + KEY_BYTES;
             whole(key, move |told| {
-                number((about + told.bytes() + PART_BYTES * told.parts.len()) as i64)
+                let contents = told.bytes() - Told::PART_BYTES * told.parts.len();
+                number((about + contents + PART_BYTES * told.parts.len()) as i64)
             })
         }
         _ => error("ERR unknown subcommand. Try MEMORY USAGE key"),
