@@ -17,6 +17,7 @@ use super::error::RequestError;
 use super::plan::{Options, Plan};
 use super::quorum_read::{self, Unfinished};
 use super::request::{Few, GetRequest, KeyOutcome, KeyRequest, KeysRequest, Tell, UpdateRequest};
+use super::steps::{Reader, are_light, lazy_entries};
 use super::worker::Worker;
 use super::{read, route};
 use crate::peer::BATCH_KEYS_MAX;
@@ -80,17 +81,9 @@ impl Reads {
     ) {
         let Some(first) = self.plans.first() else { return };
         let options = &first.read_options(None, None, request.deadline);
-        let done = |at: usize, set: Result<LazySet, RequestError>| {
-            let index = self.indexes[at];
-            let now_ms = worker.replica.key_now_ms();
-            let key =
-                set.and_then(|set| Ok(Key::of(&set.for_steps(&keys[index].1, now_ms)?, now_ms)));
-            tell(
-                index,
-                key.map(|mut key| keys[index].1.iter().map(|step| key.take(step)).collect()),
-            );
-        };
-        // A key that needs a repair or another attempt goes on by itself, beside the others.
+        let reader = &Reader::new(worker, options);
+        let steps = |at: usize| &keys[self.indexes[at]].1;
+        // A key that needs a repair, another attempt or much work goes on by itself, beside the others.
         let unfinished = RefCell::new(FuturesUnordered::new());
         let mut attempt = pin!(maybe_done(quorum_read::attempt(
             worker,
@@ -98,9 +91,15 @@ impl Reads {
             options,
             &[],
             |at, outcome| match outcome {
-                Ok(read) => done(at, Ok(read.set)),
-                Err(rest) => unfinished.borrow().push(async move {
-                    done(at, finish(worker, &self.plans[at], request, options, rest).await);
+                Ok(read) if are_light(steps(at), lazy_entries(&read.set)) => {
+                    tell(self.indexes[at], reader.at_once(read.set, steps(at)))
+                }
+                outcome => unfinished.borrow().push(async move {
+                    let set = match outcome {
+                        Ok(read) => Ok(read.set),
+                        Err(rest) => finish(worker, &self.plans[at], request, options, rest).await,
+                    };
+                    tell(self.indexes[at], reader.take(&self.plans[at], set, steps(at)).await);
                 }),
             }
         )));
@@ -149,7 +148,8 @@ pub(super) fn read_cached(
     worker.replica.store().prefetch(planned.iter().map(|(plan, _)| &plan.key));
     let now_ms = worker.replica.key_now_ms();
     let told = planned.iter().map_while(|(plan, step)| {
-        let set = quorum_read::cached(worker, plan)?
+        let set = quorum_read::cached(worker, plan)
+            .filter(|set| are_light(std::slice::from_ref(step), lazy_entries(set)))?
             .for_steps(std::slice::from_ref(step), now_ms)
             .ok()?;
         tell(Key::of(&set, now_ms).take(step)).then_some(())
