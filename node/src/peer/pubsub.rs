@@ -10,6 +10,17 @@ pub struct Topic {
     pub name: Bytes,
 }
 
+impl Topic {
+    /// Sorts before all patterns, or before all channels.
+    pub fn first(is_pattern: bool) -> Self {
+        Self { is_pattern, name: Bytes::new() }
+    }
+
+    pub fn channel(name: &Bytes) -> Self {
+        Self { is_pattern: false, name: name.clone() }
+    }
+}
+
 /// What a client publishes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {

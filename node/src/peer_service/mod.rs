@@ -121,7 +121,7 @@ impl Handler {
             Request::MoveReport => self.report_moves(),
             Request::Usage { epoch, selection } => self.usage(from, epoch, &selection).await,
             Request::Script(request) => self.script(from, request),
-            Request::PubSub(request) => Ok(Reply::PubSub(self.pubsub.serve(from, request))),
+            Request::PubSub(request) => Ok(Reply::PubSub(self.pubsub.serve(from, request).await)),
             Request::Changed(keys) => {
                 self.worker.watches.wake(&keys);
                 Ok(Reply::Applied)

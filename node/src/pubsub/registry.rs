@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::mailbox::Mailbox;
 use crate::glob::fits;
-use crate::peer::pubsub::{Census, Topic, TopicChanges, Version};
+use crate::peer::pubsub::{Topic, TopicChanges, Version};
 
 /// Of all subscriptions, so that the topics fit one frame. About 200,000 with short names.
 const BYTES_MAX: usize = 32 << 20;
@@ -17,6 +17,11 @@ const SUBSCRIPTION_BYTES: usize = 128;
 const PATTERNS_MAX: usize = 10_000;
 /// A peer that is further behind gets all topics.
 const CHANGES_MAX: usize = 1_024;
+/// Bytes of patterns and channels that a [`Scan`] compares at a time.
+const PORTION_BYTES: usize = 16 << 10;
+
+/// Those of one topic, by subscriber.
+pub(super) type Subscriptions = BTreeMap<u64, Subscription>;
 
 pub(super) struct Subscription {
     pub mailbox: Arc<Mailbox>,
@@ -24,20 +29,53 @@ pub(super) struct Subscription {
     pub database: u8,
 }
 
-/// The entries whose topics match a channel.
-pub(super) fn matching<'a, V>(
-    topics: &'a BTreeMap<Topic, V>,
-    channel: &'a Bytes,
-) -> impl Iterator<Item = (&'a Topic, &'a V)> {
-    let exact = topics.get_key_value(&Topic { is_pattern: false, name: channel.clone() });
-    let patterns = topics.range(Topic { is_pattern: true, name: Bytes::new() }..);
-    exact.into_iter().chain(patterns.filter(|(pattern, _)| fits(&pattern.name, channel)))
+/// A pass over all patterns or all channels, in portions between which the registry is unlocked. It
+/// sees each topic that exists throughout.
+pub(super) struct Scan {
+    /// None at the end.
+    next: Option<Topic>,
+    /// What the topics are matched with: a channel if they are patterns, and the reverse.
+    other: Bytes,
+}
+
+impl Scan {
+    pub fn patterns_matching(channel: &Bytes) -> Self {
+        Self { next: Some(Topic::first(true)), other: channel.clone() }
+    }
+
+    pub fn channels_matching(pattern: &Bytes) -> Self {
+        Self { next: Some(Topic::first(false)), other: pattern.clone() }
+    }
+
+    /// Passes the matches of the next portion to `found`. Returns whether more topics follow.
+    pub fn advance(
+        &mut self,
+        registry: &Registry,
+        mut found: impl FnMut(&Topic, &Subscriptions),
+    ) -> bool {
+        let Some(first) = self.next.take() else { return false };
+        let (is_pattern, mut bytes) = (first.is_pattern, 0);
+        let topics = registry.topics.range(first..);
+        for (topic, subscriptions) in topics.take_while(|(topic, _)| topic.is_pattern == is_pattern)
+        {
+            if bytes >= PORTION_BYTES {
+                self.next = Some(topic.clone());
+                break;
+            }
+            let (name, other) = (&topic.name, &self.other);
+            bytes += name.len() + other.len() + 1;
+            let (pattern, channel) = if is_pattern { (name, other) } else { (other, name) };
+            if fits(pattern, channel) {
+                found(topic, subscriptions);
+            }
+        }
+        self.next.is_some()
+    }
 }
 
 #[derive(Default)]
 pub(super) struct Registry {
-    /// With their subscriptions, by subscriber.
-    pub topics: BTreeMap<Topic, BTreeMap<u64, Subscription>>,
+    pub topics: BTreeMap<Topic, Subscriptions>,
     pub patterns: usize,
     bytes: usize,
     pub version: Version,
@@ -100,25 +138,5 @@ impl Registry {
             None => self.topics.keys().map(|topic| (topic.clone(), true)).collect(),
         };
         TopicChanges { version, is_complete: first.is_none(), topics }
-    }
-
-    /// Counts the subscriptions that were made in `databases`, a bit for each.
-    pub fn count(&self, census: &Census, databases: u16) -> Vec<(Bytes, u64)> {
-        let all = self.topics.iter();
-        let chosen: Vec<_> = match census {
-            Census::Patterns => all.filter(|(topic, _)| topic.is_pattern).collect(),
-            Census::Matching(pattern) => {
-                all.filter(|(topic, _)| !topic.is_pattern && fits(pattern, &topic.name)).collect()
-            }
-            Census::Channels(names) => {
-                let channel = |name: &Bytes| Topic { is_pattern: false, name: name.clone() };
-                names.iter().filter_map(|name| self.topics.get_key_value(&channel(name))).collect()
-            }
-        };
-        let counts = chosen.into_iter().map(|(topic, subscriptions)| {
-            let shown = subscriptions.values().filter(|one| databases >> one.database & 1 == 1);
-            (topic.name.clone(), shown.count() as u64)
-        });
-        counts.filter(|(_, count)| *count > 0).collect()
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use kvasir_core::id::{ClusterId, NodeId};
 use kvasir_core::ring::{
     BucketSettings, Document, Member, MemberState, NewCluster, Sealed, TokenSecret,
@@ -109,7 +110,8 @@ fn a_batch_that_was_overtaken_or_repeated_is_dropped() {
     let deliver = |(start, number)| {
         let (sequence, messages) = (Version { start, number }, vec![message("a", 1)]);
         hub.serve(NodeId::from_bytes([2; 16]), PubSubRequest::Deliver { sequence, messages })
-            == PubSubReply::Delivered(vec![1])
+            .now_or_never()
+            == Some(PubSubReply::Delivered(vec![1]))
     };
     assert_eq!(
         [(7, 5), (7, 5), (7, 4), (7, 6), (8, 1)].map(deliver),
@@ -122,7 +124,7 @@ fn a_subscriber_that_falls_behind_gets_nothing_more_and_frees_its_memory() {
     let hub = hub(1);
     let (slow, quick) = (subscriber(&hub, "a"), subscriber(&hub, "a"));
     let counts = [(); 5].map(|()| {
-        let count = hub.deliver(&message("a", 3_000));
+        let count = hub.deliver(&message("a", 3_000), &[]);
         assert!(quick.next_message().is_some());
         count
     });
@@ -140,7 +142,7 @@ fn slow_subscribers_together_stay_within_the_limit_of_the_node() {
     let names = ["a", "b", "c", "d"];
     let _slow = names.map(|name| subscriber(&hub, name));
     for name in names.iter().cycle().take(32) {
-        hub.deliver(&message(name, 1_000));
+        hub.deliver(&message(name, 1_000), &[]);
         assert!(hub.stats.waiting_bytes.load(Relaxed) <= 17_000);
     }
     assert!(hub.stats.disconnected.load(Relaxed) > 0);
@@ -155,5 +157,5 @@ fn subscriptions_beyond_the_limits_are_refused_as_a_whole() {
     assert_eq!([&patterns, &long].map(|topics| subscriber.subscribe(topics, 0)), [None, None]);
     assert!(subscriber.topics().is_empty() && subscriber.subscribe(&patterns[1..], 0).is_some());
     drop(subscriber);
-    assert_eq!(hub.registry().count(&Census::Patterns, 1), Vec::<(Bytes, u64)>::new());
+    assert_eq!(hub.count(&Census::Patterns, 1).now_or_never(), Some(Vec::<(Bytes, u64)>::new()));
 }

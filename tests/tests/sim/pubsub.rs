@@ -175,3 +175,48 @@ fn a_silent_node_delays_publishers_once_and_its_loss_is_counted() {
         );
     });
 }
+
+#[test]
+fn pubsub_reaches_a_subscriber_on_a_node_that_has_just_returned() {
+    for seed in 0..4 {
+        run(async {
+            let mut sim = cluster(seed, 5).await;
+            sim.crash(4, Crash::KeepAll).await;
+            let publisher = sim.redis_client(10 * SECOND);
+            for host in 0..4 {
+                assert_eq!(said(&publisher, host, "PUBLISH news early").await, Reply::Number(0));
+            }
+            // Until all hold it to be down.
+            sleep(20 * SECOND).await;
+            sim.start(4);
+            let client = sim.redis_client(10 * SECOND);
+            let subscribe = [vec![Bytes::from("SUBSCRIBE"), Bytes::from("news")]];
+            while !matches!(
+                client.ask("n4:6379", &subscribe).await.as_deref(),
+                Ok([Reply::List(_)])
+            ) {
+                sleep(Duration::from_millis(1)).await;
+            }
+            for host in 0..4 {
+                let count = said(&publisher, host, &format!("PUBLISH news {host}")).await;
+                assert_eq!(count, Reply::Number(1), "seed {seed}, host {host}");
+            }
+            assert_eq!(Subscriber(client, 4).payloads().await, ["0", "1", "2", "3"], "seed {seed}");
+        });
+    }
+}
+
+#[test]
+fn pubsub_finds_one_match_among_many_long_patterns_on_another_node() {
+    run(async {
+        let (sim, long) = (cluster(5, 3).await, "a".repeat(4_000));
+        let patterns = Vec::from_iter((0..200).map(|number| format!("*{long}{number:03}*")));
+        let command = format!("PSUBSCRIBE {}", patterns.join(" "));
+        let _subscriber = Subscriber::new(&sim, 1, &command).await;
+        let client = sim.redis_client(10 * SECOND);
+        for (host, end, count) in [(0, "199", 1), (1, "199", 1), (0, "200", 0), (0, "000", 1)] {
+            let reply = said(&client, host, &format!("PUBLISH {long}{end} hello")).await;
+            assert_eq!(reply, Reply::Number(count), "{host} {end}");
+        }
+    });
+}

@@ -63,7 +63,7 @@ fn messages_and_channels_stay_within_the_databases_that_a_user_may_read() {
             .await;
         assert_eq!(talk.messages_of(&mut shop), "*3 $7 message $1 a $1 1 ");
         let secret = Message { database: 2, channel: "a".into(), payload: "secret".into() };
-        assert_eq!(talk.port.pubsub.publish(&secret).unwrap().count().await, 0);
+        assert_eq!(talk.port.pubsub.publish(&secret).await.unwrap().count().await, 0);
         let census = |databases| talk.port.pubsub.count(Census::Matching("*".into()), databases);
         assert_eq!((census(0b01).await.len(), census(0b10).await.len()), (0, 1));
         talk.says(&[("PUBLISH a 2", ":1")]).await;
@@ -86,7 +86,7 @@ fn a_subscriber_that_does_not_read_is_disconnected() {
         let message = Message { database: 0, channel: "a".into(), payload: vec![0; 10_000].into() };
         let mut received = 0;
         for _ in 0..200 {
-            received += port.pubsub.publish(&message).unwrap().count().await;
+            received += port.pubsub.publish(&message).await.unwrap().count().await;
             tokio::task::yield_now().await;
         }
         assert!((100..120).contains(&received), "{received}");
