@@ -287,6 +287,23 @@ pub enum Answer {
     Several(Vec<Answer>),
 }
 
+/// Where answers are encoded to.
+pub trait Sink {
+    /// The buffer to which the next bytes are appended.
+    fn buffer(&mut self) -> &mut BytesMut;
+
+    /// Appends a byte string, which need not be copied.
+    fn value(&mut self, value: &Bytes) {
+        self.buffer().extend_from_slice(value);
+    }
+}
+
+impl Sink for BytesMut {
+    fn buffer(&mut self) -> &mut BytesMut {
+        self
+    }
+}
+
 impl Answer {
     /// The answer of a command that did what it was told.
     pub const OK: Self = Self::Word("OK");
@@ -302,7 +319,8 @@ impl Answer {
     }
 
     /// Appends it in the version of the protocol that the client speaks.
-    pub fn write(&self, out: &mut BytesMut, resp3: bool) {
+    pub fn write(&self, sink: &mut impl Sink, resp3: bool) {
+        let out = sink.buffer();
         let mut mark = |mark: u8, count: usize| put_number(out, mark, count as i64);
         match self {
             Self::Word(word) => put_line(out, "+", word),
@@ -312,12 +330,12 @@ impl Answer {
             Self::Number(number) => put_number(out, b':', *number),
             Self::Bytes(bytes) => {
                 mark(b'$', bytes.len());
-                out.extend_from_slice(bytes);
-                out.extend_from_slice(b"\r\n");
+                sink.value(bytes);
+                sink.buffer().extend_from_slice(b"\r\n");
             }
             Self::Nothing => out.extend_from_slice(if resp3 { b"_\r\n" } else { b"$-1\r\n" }),
             Self::NoList => out.extend_from_slice(if resp3 { b"_\r\n" } else { b"*-1\r\n" }),
-            Self::Several(answers) => answers.iter().for_each(|one| one.write(out, resp3)),
+            Self::Several(answers) => answers.iter().for_each(|one| one.write(sink, resp3)),
             Self::List(list) | Self::Set(list) | Self::Push(list) => {
                 let kind = match self {
                     Self::Set(_) if resp3 => b'~',
@@ -325,16 +343,16 @@ impl Answer {
                     _ => b'*',
                 };
                 mark(kind, list.len());
-                list.iter().for_each(|one| one.write(out, resp3));
+                list.iter().for_each(|one| one.write(sink, resp3));
             }
             Self::Pairs(pairs) => {
                 mark(b'*', if resp3 { pairs.len() } else { 2 * pairs.len() });
                 for (name, value) in pairs {
                     if resp3 {
-                        out.extend_from_slice(b"*2\r\n");
+                        sink.buffer().extend_from_slice(b"*2\r\n");
                     }
-                    name.write(out, resp3);
-                    value.write(out, resp3);
+                    name.write(sink, resp3);
+                    value.write(sink, resp3);
                 }
             }
             Self::Map(map) => {
@@ -344,8 +362,8 @@ impl Answer {
                     mark(b'*', 2 * map.len())
                 }
                 for (name, value) in map {
-                    name.write(out, resp3);
-                    value.write(out, resp3);
+                    name.write(sink, resp3);
+                    value.write(sink, resp3);
                 }
             }
         }

@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::codec::Answer;
 use super::command::{Understood, error, integer, number, one, refused, syntax};
-use crate::glob::fits;
+use crate::glob::Matcher;
 
 /// Most names in an answer in which they may come several times.
 const PICKED_MAX: u64 = 100_000;
@@ -123,10 +123,14 @@ pub(super) fn scan(args: &[Bytes], kind: Kind) -> Understood {
             Err(wrong) if told.present => return wrong,
             Err(_) => Bytes::new(),
         };
-        let parts = told.parts.into_iter().filter(|(name, _)| cursor == 0 && fits(&pattern, name));
+        let (mut matcher, parts) = (Matcher::default(), told.parts.into_iter());
+        let parts = parts.filter(|(name, _)| cursor == 0 && matcher.fits(&pattern, name));
         let shown = parts.flat_map(|(name, value)| {
             [Some(name), value.filter(|_| kind == Kind::Hash)].into_iter().flatten()
         });
-        Answer::List(vec![Answer::text("0"), Answer::List(shown.map(Answer::Bytes).collect())])
+        let shown = Answer::List(shown.map(Answer::Bytes).collect());
+        matcher
+            .finish()
+            .map_or_else(Answer::from, |()| Answer::List(vec![Answer::text("0"), shown]))
     })
 }

@@ -23,9 +23,14 @@ use super::stats::PipelineStats;
 use crate::coordinator::Coordinator;
 use crate::edge::http::body::Taken;
 use crate::edge::stats::Operation;
+use crate::time_slice::{pause, timed};
 
 /// Commands of a pipeline that are run together, before their replies are sent.
 const TOGETHER: usize = 64;
+/// No further command joins them once they have so many words.
+const TOGETHER_WORDS: usize = 16_384;
+/// Bytes that are written before the connection lets other tasks run.
+const SEND_BYTES: usize = 1 << 20;
 /// Unsent replies up to which further commands are run.
 const AHEAD_BYTES: usize = 8 << 20;
 /// The same for the messages of a subscriber.
@@ -108,7 +113,7 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
 
     /// Serves until either side ends the connection, or it is idle while the node drains.
     pub async fn run(mut self, drain: watch::Receiver<bool>) -> Result<(), &'static str> {
-        let ended = self.serve(drain).await;
+        let ended = timed(pin!(self.serve(drain))).await;
         self.session.end_subscriptions(self.port);
         ended
     }
@@ -116,6 +121,9 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
     async fn serve(&mut self, mut drain: watch::Receiver<bool>) -> Result<(), &'static str> {
         let mut drained = pin!(async { drop(drain.wait_for(|draining| *draining).await) });
         loop {
+            if !self.flushed || !self.input.is_empty() {
+                pause().await;
+            }
             if self.work().await {
                 self.flushed = false;
                 if let Poll::Ready(Err(_)) = poll_fn(|cx| Poll::Ready(self.poll_send(cx))).await {
@@ -142,7 +150,7 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
 
     /// Whether more replies may be added to those that are unsent.
     fn may_reply(&self) -> bool {
-        let unsent = self.out.bytes().len();
+        let unsent = self.out.unsent();
         unsent == 0 || (unsent < AHEAD_BYTES && self.port.gate.is_half_empty())
     }
 
@@ -150,13 +158,14 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
     fn may_push(&self) -> bool {
         matches!(self.mode, Mode::Serving)
             && self.may_reply()
-            && self.out.bytes().len() < PUSH_BYTES
-            && self.port.gate.has_room_to_tell()
+            && self.out.unsent() < PUSH_BYTES
+            // The other half is for the replies to other clients.
+            && self.port.gate.is_half_empty()
     }
 
     /// Makes the next replies; false if there are none to make now.
     async fn work(&mut self) -> bool {
-        let (before, may_reply) = (self.out.bytes().len(), self.may_reply());
+        let (before, may_reply) = (self.out.unsent(), self.may_reply());
         match &mut self.mode {
             Mode::Serving if may_reply => {
                 let (commands, fault) = next(&mut self.reader, &mut self.input);
@@ -190,7 +199,7 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
             }
             Mode::Closing => self.input.clear(),
         }
-        self.out.bytes().len() > before
+        self.out.unsent() > before
     }
 
     fn end_with(&mut self, message: String) {
@@ -235,8 +244,8 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
             None => (!self.flushed).then(|| self.write_deadline(is_full)),
         };
         let reads = !is_full && !self.input_ended;
-        let lacks_memory = self.session.subscriber.is_some() && !self.port.gate.has_room_to_tell();
-        let mut pause = lacks_memory.then(|| Box::pin(sleep(MEMORY_PAUSE)));
+        let lacks_memory = self.session.subscriber.is_some() && !self.port.gate.is_half_empty();
+        let mut timer = lacks_memory.then(|| Box::pin(sleep(MEMORY_PAUSE)));
         let pushes = self.may_push();
         let moved = poll_fn(|cx| {
             let message = self.session.subscriber.as_ref().map(|one| one.poll(cx, pushes));
@@ -245,7 +254,7 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
             }
             // Before any message, since a read is what closes a connection that TLS settings no longer allow.
             let moved = self.poll_move(cx, reads).map_err(|_| DISCONNECTED)?.is_ready();
-            let paused = pause.as_mut().is_some_and(|pause| pause.as_mut().poll(cx).is_ready());
+            let paused = timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready());
             match moved || paused || message == Some(Poll::Ready(true)) {
                 true => Poll::Ready(Ok(())),
                 false => Poll::Pending,
@@ -284,8 +293,8 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
     }
 
     fn poll_move(&mut self, cx: &mut Context<'_>, reads: bool) -> Poll<io::Result<()>> {
-        let unsent = self.out.bytes().len();
-        if !self.flushed && (self.poll_send(cx)?.is_ready() || self.out.bytes().len() < unsent) {
+        let unsent = self.out.unsent();
+        if !self.flushed && (self.poll_send(cx)?.is_ready() || self.out.unsent() < unsent) {
             return Poll::Ready(Ok(()));
         }
         if !reads {
@@ -299,7 +308,12 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
 
     /// Ready when all replies are sent.
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let unsent = self.out.unsent();
         while !self.out.bytes().is_empty() {
+            if unsent - self.out.unsent() >= SEND_BYTES {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
             let count = ready!(Pin::new(&mut *self.stream).poll_write(cx, self.out.bytes()))?;
             if count == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
@@ -340,10 +354,13 @@ fn slowest(bytes: usize) -> Duration {
 
 /// The commands that are all there, up to a bound, and what made an end of them.
 fn next(reader: &mut Reader, input: &mut BytesMut) -> (Vec<Vec<Bytes>>, Option<Fault>) {
-    let mut commands = Vec::new();
-    while commands.len() < TOGETHER {
+    let (mut commands, mut words) = (Vec::new(), 0);
+    while commands.len() < TOGETHER && words < TOGETHER_WORDS {
         match reader.take(input) {
-            Ok(Some(command)) => commands.push(command),
+            Ok(Some(command)) => {
+                words += command.len();
+                commands.push(command);
+            }
             Ok(None) => break,
             Err(fault) => return (commands, Some(fault)),
         }

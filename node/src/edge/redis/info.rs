@@ -11,7 +11,7 @@ use super::codec::Answer;
 use super::stats::RedisStats;
 use super::table::{ALL_COMMANDS, Command, find};
 use crate::edge::stats::{Operation, OperationStats, Protocol};
-use crate::glob::fits;
+use crate::glob::Matcher;
 
 /// The version of Redis whose answers are given; clients choose by it what they send.
 pub const REDIS_VERSION: &str = "7.2.4";
@@ -189,13 +189,14 @@ pub fn config(args: &[Bytes], value_max_bytes: usize) -> Answer {
     ];
     match (&args[1].to_ascii_uppercase()[..], args.len()) {
         (b"GET", 3..) => {
-            let wanted = |name: &str| {
-                args[2..].iter().any(|one| fits(&one.to_ascii_lowercase(), name.as_bytes()))
-            };
-            let found = known.into_iter().filter(|(name, _)| wanted(name));
-            Answer::Map(
-                found.map(|(name, value)| (Answer::text(name), Answer::text(value))).collect(),
-            )
+            let patterns = Vec::from_iter(args[2..].iter().map(|one| one.to_ascii_lowercase()));
+            let mut matcher = Matcher::default();
+            let found = known
+                .into_iter()
+                .filter(|(name, _)| patterns.iter().any(|one| matcher.fits(one, name.as_bytes())))
+                .map(|(name, value)| (Answer::text(name), Answer::text(value)))
+                .collect();
+            matcher.finish().map_or_else(Answer::from, |()| Answer::Map(found))
         }
         (b"RESETSTAT", 2) => Answer::OK,
         (b"SET", _) => Answer::Error(

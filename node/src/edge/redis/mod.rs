@@ -31,6 +31,7 @@ mod order;
 pub mod refusals;
 mod rename;
 pub mod reply_buffer;
+mod reply_limits;
 pub mod run;
 pub mod scan;
 mod script;

@@ -83,30 +83,54 @@ pub fn sscan(args: &[Bytes], _: u64) -> Understood {
     scan(args, Kind::Set)
 }
 
-/// Reads several sets, each for itself, and makes one of them.
+/// Members in ascending order, as steps return them.
+type Members = Vec<Bytes>;
+
+/// Reads several sets, each for itself, and makes one of the first and the others. A key that
+/// repeats among the others is read once.
 fn together(
     keys: &[Bytes],
-    join: fn(BTreeSet<Bytes>, &BTreeSet<Bytes>) -> BTreeSet<Bytes>,
-    answer: impl FnOnce(BTreeSet<Bytes>) -> Answer + 'static,
+    join: fn(Members, Vec<Members>) -> Members,
+    answer: impl FnOnce(Members) -> Answer + 'static,
 ) -> Understood {
     let step = Step { what: What::Parts(Kind::Set, None), only: Only::Always, shows: true };
-    planned(keys.iter().map(|key| (key.clone(), step.clone())).collect(), move |told| {
+    let keys = keys.iter().take(1).chain(BTreeSet::from_iter(keys.iter().skip(1)));
+    planned(keys.map(|key| (key.clone(), step.clone())).collect(), move |told| {
         if let Some(wrong) = told.iter().find_map(|told| told.wrong) {
             return refused(wrong);
         }
         let sets = told.into_iter();
-        let sets = sets.map(|told| told.parts.into_iter().map(|(name, _)| name).collect());
-        answer(sets.reduce(|one, other| join(one, &other)).unwrap_or_default())
+        let mut sets = sets.map(|told| told.parts.into_iter().map(|(name, _)| name).collect());
+        answer(join(sets.next().unwrap_or_default(), sets.collect()))
     })
 }
 
-fn members(set: BTreeSet<Bytes>) -> Answer {
+fn members(set: Members) -> Answer {
     Answer::Set(set.into_iter().map(Answer::Bytes).collect())
 }
 
-fn common(mut one: BTreeSet<Bytes>, other: &BTreeSet<Bytes>) -> BTreeSet<Bytes> {
-    one.retain(|name| other.contains(name));
-    one
+fn union(mut first: Members, others: Vec<Members>) -> Members {
+    first.extend(others.into_iter().flatten());
+    // The stable sort merges the sorted runs.
+    first.sort();
+    first.dedup();
+    first
+}
+
+fn common(mut first: Members, others: Vec<Members>) -> Members {
+    for other in others {
+        first.retain(|name| other.binary_search(name).is_ok());
+    }
+    first
+}
+
+fn difference(first: Members, others: Vec<Members>) -> Members {
+    // Goes through the others, since the first may be large and they may be many.
+    let mut kept = vec![true; first.len()];
+    for at in others.iter().flatten().filter_map(|name| first.binary_search(name).ok()) {
+        kept[at] = false;
+    }
+    first.into_iter().zip(kept).filter_map(|(name, kept)| kept.then_some(name)).collect()
 }
 
 /// SINTER.
@@ -116,20 +140,12 @@ pub fn sinter(args: &[Bytes], _: u64) -> Understood {
 
 /// SUNION.
 pub fn sunion(args: &[Bytes], _: u64) -> Understood {
-    let join = |mut one: BTreeSet<Bytes>, other: &BTreeSet<Bytes>| {
-        one.extend(other.iter().cloned());
-        one
-    };
-    together(&args[1..], join, members)
+    together(&args[1..], union, members)
 }
 
 /// SDIFF.
 pub fn sdiff(args: &[Bytes], _: u64) -> Understood {
-    let join = |mut one: BTreeSet<Bytes>, other: &BTreeSet<Bytes>| {
-        one.retain(|name| !other.contains(name));
-        one
-    };
-    together(&args[1..], join, members)
+    together(&args[1..], difference, members)
 }
 
 /// SINTERCARD.
