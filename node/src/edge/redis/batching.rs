@@ -23,17 +23,19 @@ use super::codec::Answer;
 use super::command::Planned;
 use super::failure::Failure;
 use super::order::KeyStep;
+use super::reply_limits::{CostlyReplies, has_room, is_costly};
 use super::stats::{Lookups, RedisStats};
 use crate::backpressure::Unread;
 use crate::batcher::{self, Batcher};
 use crate::coordinator::{Caller, Coordinator, Few, KeysRequest, RequestError};
 use crate::edge::admission::Gate;
+use crate::time_slice::pause;
 
 /// A batch of this many keys starts without waiting for more. Larger ones share more frames, but delay their first client.
 const KEYS_MAX: usize = 256;
 
-const TOO_LARGE: &str =
-    "ERR the replies exceed the memory limit (http.answers_max_bytes). try: fewer keys at a time";
+/// Cheap replies that are built between two looks at the clock.
+const REPLIES_AT_ONCE: usize = 1_024;
 
 /// The batches of one worker that have not begun, by bucket.
 pub struct Gather<C> {
@@ -82,6 +84,7 @@ pub(super) struct Results {
 struct Command {
     answer: Box<dyn FnOnce(Few<Told>) -> Answer>,
     writes: bool,
+    is_costly: bool,
     told: Few<Option<Told>>,
     failed: Option<Failure>,
 }
@@ -213,11 +216,11 @@ impl Results {
         let mut all = Vec::with_capacity(planned.len());
         let command = |(position, Planned { steps, answer })| {
             let writes = steps.iter().any(|(_, step)| !step.what.looks());
-            let told = steps.iter().map(|_| None).collect();
+            let (told, is_costly) = (steps.iter().map(|_| None).collect(), is_costly(&steps));
             for (number, (key, step)) in steps.into_iter().enumerate() {
                 all.push(KeyStep { key, step, origin: (position, number), position });
             }
-            Command { answer, writes, told, failed: None }
+            Command { answer, writes, is_costly, told, failed: None }
         };
         let commands = planned.into_iter().enumerate().map(command).collect();
         (Self { commands, shown: shown.clone(), timed_out: false }, all)
@@ -229,18 +232,19 @@ impl Results {
         told.iter().filter(|_| !command.writes).for_each(|one| lookups.count(one));
         // What a write replaced is gone: it is told in any case.
         let room = if bytes > 0 && !command.writes { gate.may_tell() } else { Ok(()) };
-        let refusal = match room {
-            Ok(()) => {
+        let fits = told.as_ref().is_none_or(|told| has_room((told, bytes), &self.shown, gate));
+        let failure = match room {
+            Ok(()) if fits => {
                 self.shown.add(bytes);
                 command.told[origin.step] = told;
                 return;
             }
-            Err(_) if self.shown.bytes().0 >= gate.unread_max() => {
-                Answer::Error(TOO_LARGE.to_string())
+            Err(full) if fits && self.shown.bytes().0 < gate.unread_max() => {
+                Failure::Refused(full.into())
             }
-            Err(full) => full.into(),
+            _ => Failure::ReplyTooLarge { wrote: command.writes },
         };
-        self.fail(origin.command, Failure::Refused(refusal));
+        self.fail(origin.command, failure);
     }
 
     /// Notes that a key of a command has failed. A failure that may be stored is never replaced.
@@ -250,14 +254,17 @@ impl Results {
     }
 
     /// Appends the reply to each command.
-    pub async fn reply(self, answers: &mut Vec<Answer>) {
+    pub async fn reply(self, answers: &mut Vec<Answer>, costly: &mut CostlyReplies<'_>) {
         answers.reserve(self.commands.len());
         for command in self.commands {
-            // A script without a key runs only now, and may take milliseconds.
-            let is_keyless = command.told.is_empty();
-            answers.push(command.answer());
-            if is_keyless {
-                tokio::task::yield_now().await;
+            answers.push(if command.is_costly && command.failed.is_none() {
+                let told = command.told.into_iter().flatten().collect();
+                costly.build(command.answer, told, command.writes).await
+            } else {
+                command.answer()
+            });
+            if answers.len().is_multiple_of(REPLIES_AT_ONCE) {
+                pause().await;
             }
         }
     }
@@ -326,7 +333,8 @@ mod tests {
             Ok(Told { present: true, value, done: true, length: 1_000, ..Told::default() })
         });
         let Results { commands, shown, .. } = results;
-        let refused = |command: Command| command.answer() == Answer::Error(TOO_LARGE.to_string());
+        let refused =
+            |command: Command| command.answer() == Failure::ReplyTooLarge { wrote: false }.into();
         assert_eq!(Vec::from_iter(commands.into_iter().map(refused)), [false, true, false, false]);
         assert_eq!(unread(), 2_000);
         drop(shown);

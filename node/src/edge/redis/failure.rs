@@ -12,11 +12,21 @@ pub(super) enum Failure {
     Request(RequestError),
     /// The port refused it with this reply, and stored nothing.
     Refused(Answer),
+    /// Its turn never came, because those that were sent with it took too long.
+    NotRun,
+    /// It was run, but its reply was dropped.
+    ReplyTooLarge {
+        wrote: bool,
+    },
 }
 
 impl Failure {
     pub fn may_be_stored(&self) -> bool {
-        matches!(self, Self::Request(error) if error.may_be_stored())
+        match self {
+            Self::Request(error) => error.may_be_stored(),
+            Self::ReplyTooLarge { wrote } => *wrote,
+            Self::Refused(_) | Self::NotRun => false,
+        }
     }
 
     /// The reply to a command of which another part was stored, as `stored` says.
@@ -25,12 +35,17 @@ impl Failure {
             Self::Request(error) => error.to_string(),
             Self::Refused(Answer::Error(reply)) => cause_of(&reply).to_string(),
             Self::Refused(_) => "it was refused".to_string(),
+            Self::NotRun => NOT_RUN.to_string(),
+            Self::ReplyTooLarge { .. } => TOO_LARGE.to_string(),
         };
         Answer::Error(format!("UNKNOWN {stored}: {cause}"))
     }
 }
 
 const NOTHING_STORED: &str = "nothing was stored: ";
+const NOT_RUN: &str = "the commands before this one took too long";
+const TOO_LARGE: &str =
+    "the replies exceed the memory limit (http.answers_max_bytes). try: ask for less at a time";
 
 /// A reply without its code, and without the claim that no longer holds.
 fn cause_of(reply: &str) -> &str {
@@ -43,6 +58,11 @@ impl From<Failure> for Answer {
         match failure {
             Failure::Request(error) => error.into(),
             Failure::Refused(reply) => reply,
+            Failure::NotRun => Self::Error(format!("TRYAGAIN {NOTHING_STORED}{NOT_RUN}")),
+            Failure::ReplyTooLarge { wrote: false } => Self::Error(format!("ERR {TOO_LARGE}")),
+            Failure::ReplyTooLarge { wrote: true } => {
+                Self::Error(format!("UNKNOWN the command was run, but {TOO_LARGE}"))
+            }
         }
     }
 }

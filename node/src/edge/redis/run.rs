@@ -18,6 +18,7 @@ use super::failure::Failure;
 use super::info::About;
 use super::lua::Lua;
 use super::order::{self, Sent};
+use super::reply_limits::{CostlyReplies, is_costly};
 use super::stats::{Lookups, RedisStats};
 use crate::backpressure::{Permit, Unread};
 use crate::coordinator::{Coordinator, RequestError, ScriptCache};
@@ -69,8 +70,6 @@ const AT_ONCE_MAX: usize = 128;
 /// Once so many waves have timed out, the rest fail at once. One silent owner then fails only its
 /// own keys, and an outage does not cost a timeout for each command.
 const TIMEOUTS_MAX: usize = 2;
-const NOT_RUN: &str =
-    "TRYAGAIN nothing was stored: earlier commands that were sent with it timed out";
 /// Bytes that a command may have beside its longest value.
 const BESIDE_BYTES: usize = 1 << 20;
 
@@ -173,14 +172,23 @@ impl<C: Coordinator + 'static> Port<C> {
             number += 1;
             is_possible
         });
-        let mut answers = match sent {
-            Sent::Pipeline => self.at_once(&bucket, &mut commands, shown),
-            Sent::Transaction => Vec::new(),
+        let mut costly = CostlyReplies::new(shown, &self.gate, self.timeout);
+        let (whole, told) = match sent {
+            Sent::Pipeline => self.at_once(&bucket, &commands, shown),
+            Sent::Transaction => (0, Vec::new()),
         };
+        let (mut answers, mut told) = (Vec::with_capacity(commands.len()), told.into_iter());
+        for Planned { steps, answer } in commands.drain(..whole) {
+            let told = told.by_ref().take(steps.len()).collect();
+            answers.push(match is_costly(&steps) {
+                true => costly.build(answer, told, false).await,
+                false => answer(told),
+            });
+        }
         if !commands.is_empty() {
             let results = self.run_waves((database, &bucket), (commands, sent), shown).await;
             if let Some(results) = results {
-                results.reply(&mut answers).await;
+                results.reply(&mut answers, &mut costly).await;
             }
         }
         // Whoever worked on them is gone: nobody knows how far it came.
@@ -208,13 +216,13 @@ impl<C: Coordinator + 'static> Port<C> {
         let mut steps = steps.into_iter();
         for (number, length) in waves.into_iter().enumerate() {
             let may_go_on = match timeouts {
-                TIMEOUTS_MAX => Err(Answer::Error(NOT_RUN.to_string())),
+                TIMEOUTS_MAX => Err(Failure::NotRun),
                 // A restore may have begun meanwhile.
-                _ if number > 0 => self.unlocked(database),
+                _ if number > 0 => self.unlocked(database).map_err(Failure::Refused),
                 _ => Ok(()),
             };
             if let Err(refusal) = may_go_on {
-                steps.for_each(|one| results.fail(one.origin.0, Failure::Refused(refusal.clone())));
+                steps.for_each(|one| results.fail(one.origin.0, refusal.clone()));
                 break;
             }
             let wave = (steps.by_ref().take(length), &atomic);
@@ -224,13 +232,14 @@ impl<C: Coordinator + 'static> Port<C> {
         Some(results)
     }
 
-    /// Answers the reads that the commands begin with, as far as that needs no waiting, and takes them away.
+    /// Runs the reads that the commands begin with, as far as that needs no waiting. Returns how many commands that
+    /// completes, and the results of their steps.
     fn at_once(
         &self,
         bucket: &Bytes,
-        commands: &mut Vec<Planned>,
+        commands: &[Planned],
         shown: &Rc<Unread>,
-    ) -> Vec<Answer> {
+    ) -> (usize, Vec<Told>) {
         let mut keys = 0;
         let reads = commands.iter().take_while(|command| {
             keys += command.steps.len();
@@ -238,7 +247,7 @@ impl<C: Coordinator + 'static> Port<C> {
         });
         let reads = &commands[..reads.count()];
         if reads.iter().map(|command| command.steps.len()).sum::<usize>() < AT_ONCE_MIN {
-            return Vec::new();
+            return (0, Vec::new());
         }
         let (mut steps, mut told) = (reads.iter().flat_map(|command| &command.steps), Vec::new());
         self.coordinator.read_cached(bucket, &mut steps, &mut |one| {
@@ -259,9 +268,7 @@ impl<C: Coordinator + 'static> Port<C> {
         let (whole, mut lookups) = (whole.count(), Lookups::default());
         told[..told.len() - left].iter().for_each(|told| lookups.count(told));
         lookups.publish(&self.stats);
-        let mut told = told.into_iter();
-        let answer = |Planned { steps, answer }| answer(told.by_ref().take(steps.len()).collect());
-        commands.drain(..whole).map(answer).collect()
+        (whole, told)
     }
 
     /// The keys on which these commands are atomic.
