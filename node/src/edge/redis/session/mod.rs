@@ -22,12 +22,13 @@ use super::script::QueuedScripts;
 use super::stats::{PipelineStats, key_operation, session_operation};
 use super::table::{Command, Run, find};
 use super::watch::{FailedWatch, Watch};
-use super::{info, unsupported};
+use super::{info, reply_limits, unsupported};
 use crate::coordinator::Coordinator;
 use crate::edge::http::body::Taken;
 use crate::edge::stats::Operation;
 use crate::pubsub::{Receipt, Subscriber};
 use crate::remote::Remote;
+use crate::time_slice::pause;
 
 /// A command that waits for EXEC.
 enum Queued {
@@ -129,7 +130,7 @@ impl Session {
                 Ok(Understood::Publish) => {
                     stats.received(Operation::Other, &args);
                     self.run(port, &mut together, out, stats).await;
-                    published.push(self.publish(port, &args));
+                    published.push(self.publish(port, &args).await);
                     continue;
                 }
                 Ok(Understood::Script(command)) => Box::pin(self.eval(port, command, &args)).await,
@@ -155,8 +156,10 @@ impl Session {
                     self.void |= queue.is_some();
                     answer
                 }
-                (Ok(Queued::Session(args)), None) => self.session(port, &args, stats).await,
                 (Ok(Queued::Wrong(_, answer)), None) => answer,
+                (Ok(Queued::Session(args)), None) => {
+                    reply_limits::admit(self.session(port, &args, stats).await, None, &port.gate)
+                }
                 (Ok(Queued::Session(args)), Some(_)) if ends_a_transaction(&args[0]) => {
                     self.session(port, &args, stats).await
                 }
@@ -200,9 +203,9 @@ impl Session {
         out: &mut Out,
         stats: &mut PipelineStats<'_>,
     ) {
-        let before = out.bytes().len();
+        let before = out.unsent();
         out.add(answer, self.resp3);
-        stats.replied(operation, answer, out.bytes().len() - before);
+        stats.replied(operation, answer, out.unsent() - before);
     }
 
     async fn run<C: Coordinator + 'static>(
@@ -259,6 +262,7 @@ impl Session {
         command: &'static str,
         args: &[Bytes],
     ) -> Result<Queued, Answer> {
+        pause().await;
         let is_open = port.access.is_open();
         if !is_open {
             self.caller.may(&port.access, command, (self.database, Rights::READ))?;
@@ -306,6 +310,7 @@ impl Session {
         args: &[Bytes],
         stats: &mut PipelineStats<'_>,
     ) -> Answer {
+        pause().await;
         let name = args[0].to_ascii_uppercase();
         if let Err(refused) = self.may_ask(port, &name) {
             return refused;
@@ -327,7 +332,7 @@ impl Session {
             b"COPY" | b"RENAME" | b"RENAMENX" => {
                 return Box::pin(self.transfer(port, args)).await.unwrap_or_else(|error| error);
             }
-            b"PUBLISH" => Box::pin(pubsub::receivers(self.publish(port, args))).await,
+            b"PUBLISH" => Box::pin(pubsub::receivers(self.publish(port, args).await)).await,
             b"SUBSCRIBE" | b"PSUBSCRIBE" | b"UNSUBSCRIBE" | b"PUNSUBSCRIBE" | b"PUBSUB" => {
                 Box::pin(self.pubsub(port, &name, args)).await.unwrap_or_else(|error| error)
             }

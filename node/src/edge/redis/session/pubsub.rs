@@ -119,13 +119,17 @@ impl Session {
             .sum()
     }
 
-    pub(super) fn publish<C>(&self, port: &Port<C>, args: &[Bytes]) -> Result<Receipt, Answer> {
+    pub(super) async fn publish<C>(
+        &self,
+        port: &Port<C>,
+        args: &[Bytes],
+    ) -> Result<Receipt, Answer> {
         self.may_use(port, "publish", Rights::WRITE)?;
         if args[2].len() > port.value_max_bytes {
             return Err(value_too_long(port.value_max_bytes));
         }
         let (channel, payload) = (name(&args[1])?, Bytes::copy_from_slice(&args[2]));
-        Ok(port.pubsub.publish(&Message { database: self.database, channel, payload })?)
+        Ok(port.pubsub.publish(&Message { database: self.database, channel, payload }).await?)
     }
 
     /// `SUBSCRIBE` and `PSUBSCRIBE`.
@@ -248,7 +252,7 @@ impl Session {
 
     /// Adds waiting messages to the replies, until those have so many bytes.
     pub fn push_messages<C>(&mut self, port: &Port<C>, out: &mut Out, up_to: usize) {
-        while out.bytes().len() < up_to
+        while out.unsent() < up_to
             && let Some(message) = self.next_message(port)
         {
             out.add(&message, self.resp3);

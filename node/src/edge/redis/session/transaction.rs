@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::super::codec::Answer;
 use super::super::command::Planned;
 use super::super::order::Sent;
+use super::super::reply_limits;
 use super::super::run::{Port, bucket};
 use super::super::script::QueuedScripts;
 use super::super::stats::PipelineStats;
@@ -22,6 +23,8 @@ const QUEUED_MAX: usize = 1_000_000;
 const WORD_BYTES: usize = 64;
 const WATCH_FAILED: &str = "EXECABORT Transaction discarded because its WATCH failed; nothing was \
      written. try: WATCH again";
+/// What each further key of a command takes while it runs, about.
+const KEY_BYTES: usize = 384;
 
 impl Session {
     /// Keeps a command for `EXEC`. A refusal voids the transaction.
@@ -31,7 +34,10 @@ impl Session {
         queued: Queued,
         args: &[Bytes],
     ) -> Result<(), Answer> {
-        let bytes = args.iter().map(|word| word.len() + WORD_BYTES).sum();
+        let mut bytes = args.iter().map(|word| word.len() + WORD_BYTES).sum();
+        if let Queued::Keys(_, planned) = &queued {
+            bytes += planned.steps.len().saturating_sub(1) * KEY_BYTES;
+        }
         let queue = self.queue.get_or_insert_default();
         self.queued_bytes += bytes;
         let refusal = match port.budget.take(bytes) {
@@ -187,7 +193,8 @@ impl Session {
         for other in others {
             answers.extend(match other {
                 Some(Queued::Session(args)) => {
-                    Some(Box::pin(self.session(port, &args, stats)).await)
+                    let answer = Box::pin(self.session(port, &args, stats)).await;
+                    Some(reply_limits::admit(answer, Some(shown), &port.gate))
                 }
                 Some(Queued::Wrong(_, answer)) => Some(answer),
                 _ => ran.next(),
