@@ -119,7 +119,7 @@ pub(super) fn refused(wrong: Wrong) -> Answer {
             Wrong::Fraction => "ERR value is not a valid float",
             Wrong::Overflow => "ERR increment or decrement would overflow",
             Wrong::Endless => "ERR increment would produce NaN or Infinity",
-            Wrong::Length => "ERR string exceeds maximum allowed size",
+            Wrong::Length => "ERR string exceeds maximum allowed size (redis.value_max_bytes)",
             Wrong::Size => {
                 "ERR a hash or set is limited to 1 MiB. try: split it across several keys"
             }

@@ -18,7 +18,7 @@ use crate::coordinator::{Coordinator, ListPage, ListRequest, ListedKey};
 use crate::edge::admission::{BATCH, ONE};
 use crate::edge::http::buckets::SettingsError;
 use crate::edge::http::clear::{self, ClearError, PAGE_KEYS};
-use crate::glob::{beginning, fits};
+use crate::glob::{Matcher, beginning};
 
 /// Most keys that KEYS names, and most bytes of them.
 const NAMED_MAX: usize = 100_000;
@@ -102,10 +102,13 @@ impl<C: Coordinator + 'static> Port<C> {
             let own = || name(listed.shape.kind(page.now_ms));
             wanted.as_ref().is_none_or(|wanted| wanted == own().as_bytes())
         };
-        let keys = page.keys.into_iter().filter(|one| fits(&pattern, &one.key) && of_type(one));
-        let keys = keys.map(|listed| Answer::Bytes(listed.key));
+        let mut matcher = Matcher::default();
+        let keys =
+            page.keys.into_iter().filter(|one| matcher.fits(&pattern, &one.key) && of_type(one));
+        let keys = keys.map(|listed| Answer::Bytes(listed.key)).collect();
+        matcher.finish()?;
         let next = (page.next_hash.unwrap_or(0) >> CURSOR_SHIFT).to_string();
-        Ok(Answer::List(vec![Answer::text(next), Answer::List(keys.collect())]))
+        Ok(Answer::List(vec![Answer::text(next), Answer::List(keys)]))
     }
 
     /// Goes through all keys, page by page.
@@ -131,10 +134,12 @@ impl<C: Coordinator + 'static> Port<C> {
     pub async fn keys(&self, database: u8, pattern: &Bytes) -> Result<Answer, Answer> {
         let (mut found, mut bytes) = (Vec::new(), 0);
         self.all(database, pattern, |keys| {
-            for key in keys.into_iter().filter(|key| fits(pattern, key)) {
+            let mut matcher = Matcher::default();
+            for key in keys.into_iter().filter(|key| matcher.fits(pattern, key)) {
                 bytes += key.len();
                 found.push(Answer::Bytes(key));
             }
+            matcher.finish()?;
             match found.len() > NAMED_MAX || bytes > NAMED_MAX_BYTES {
                 true => Err(Answer::Error("ERR too many keys for one reply. try: SCAN".into())),
                 false => Ok(()),
