@@ -40,6 +40,7 @@ mod reads;
 mod rebuild;
 mod reclaim;
 mod redis;
+mod redis_bounds;
 mod redis_errors;
 mod redis_limits;
 mod redis_order;

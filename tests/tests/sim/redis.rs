@@ -144,7 +144,7 @@ async fn read_by(sim: &Sim, level: &str) {
 }
 
 /// Changes settings of database 0.
-async fn configure(sim: &Sim, settings: impl Into<Bytes>) {
+pub async fn configure(sim: &Sim, settings: impl Into<Bytes>) {
     let mut change = Ask::new(Method::PUT, "/v1/buckets/redis-0");
     change.body = settings.into();
     let answer = sim.client(Duration::from_secs(30)).ask(&sim.servers()[0], change).await;
