@@ -199,6 +199,9 @@ pub fn config(args: &[Bytes], value_max_bytes: usize) -> Answer {
             matcher.finish().map_or_else(Answer::from, |()| Answer::Map(found))
         }
         (b"RESETSTAT", 2) => Answer::OK,
+        (b"SET", 3..) if args[2].eq_ignore_ascii_case(b"notify-keyspace-events") => {
+            Answer::Error(super::unsupported::KEYSPACE_EVENTS.to_string())
+        }
         (b"SET", _) => Answer::Error(
             "ERR a node's configuration cannot be changed with CONFIG. try: kvasir config show"
                 .to_string(),

@@ -19,7 +19,7 @@ const UNKNOWN: &str = "unknown";
 
 /// Words of `ERR` replies, with the reason that they show. Replies of scripts arrive from other
 /// nodes as text, so there is no type to go by.
-const REASONS: [(&str, &str); 9] = [
+const REASONS: [(&str, &str); 10] = [
     (" is not supported", "unsupported"),
     (" are not supported", "unsupported"),
     ("unknown command", "unsupported"),
@@ -29,6 +29,7 @@ const REASONS: [(&str, &str); 9] = [
     (" exceed", "limit"),
     (" is limited to ", "limit"),
     ("too many keys", "limit"),
+    ("takes too long", "limit"),
 ];
 
 /// A command and a reason.
