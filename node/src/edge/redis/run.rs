@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvasir_core::ring::{BucketName, DATABASES, Mode, SettingsChange};
+use kvasir_core::version::Told;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 
