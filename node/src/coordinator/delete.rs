@@ -31,8 +31,8 @@ pub(super) async fn delete(
     let writes = Writes::One(Payload::Tombstone, None);
     let mut order =
         Order { context: context.clone(), writes, over, incarnation: plan.incarnation() };
-    plan.token_fits(&context)?;
     let written = overwrite::write(worker, plan, &mut order, options).await?;
     context.insert(written.minted.dot);
-    Ok(DeleteOutcome { token: plan.token(&context)?, acks: written.acks(options.durability) })
+    let token = plan.token(&context, [written.minted.dot]);
+    Ok(DeleteOutcome { token, acks: written.acks(options.durability) })
 }

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use kvasir_core::list::name;
 use kvasir_core::quorum::Level;
 use kvasir_core::ring::{BucketSettings, Mode};
-use kvasir_core::version::{Actor, Context, Token};
 use kvasir_storage::key::TableKey;
 use tokio::time::Instant;
 
@@ -128,41 +127,5 @@ impl Plan {
     /// How the bucket's mode shows a set.
     pub fn showing(&self) -> Showing {
         if self.last_write_wins() { Showing::LastWriteWins } else { Showing::Siblings }
-    }
-
-    /// What the client has seen.
-    ///
-    /// # Errors
-    /// [`RequestError::BadToken`].
-    pub fn context(&self, token: Option<&str>) -> Result<Context, RequestError> {
-        let Some(token) = token else { return Ok(Context::new()) };
-        let cluster = self.formed.ring.document().cluster_id;
-        Token::decode(&self.formed.token_key, cluster, self.key.hash(), token)
-            .map_err(|e| RequestError::BadToken { reason: e.to_string() })
-    }
-
-    /// The token that covers exactly `context`.
-    ///
-    /// # Errors
-    /// It would not fit into a header.
-    pub fn token(&self, context: &Context) -> Result<String, RequestError> {
-        let cluster = self.formed.ring.document().cluster_id;
-        Token::encode(&self.formed.token_key, cluster, self.key.hash(), context)
-            .map_err(|e| RequestError::BadToken { reason: e.to_string() })
-    }
-
-    /// Whether the token of a write over `seen` will fit into a header, asked before anything is stored.
-    ///
-    /// # Errors
-    /// It will not.
-    pub fn token_fits(&self, seen: &Context) -> Result<(), RequestError> {
-        if Token::surely_fits(seen) {
-            return Ok(());
-        }
-        // No dot takes more bytes than this one.
-        let longest = Actor { tag: u64::MAX, serial: u64::MAX }.dot(u64::MAX);
-        let mut context = seen.clone();
-        context.insert(longest);
-        self.token(&context).map(drop)
     }
 }

@@ -55,26 +55,17 @@ pub(super) async fn put(
     };
 
     let mut context = order.context.clone();
-    plan.token_fits(&context)?;
     let written = overwrite::write(worker, plan, &mut order, options).await?;
     let (acks, minted) = (written.acks(options.durability), written.minted);
     context.insert(minted.dot);
-    if !minted.equals.is_empty() {
-        let mut whole = context.clone();
-        minted.equals.iter().for_each(|dot| whole.insert(*dot));
-        // The write is done: a token that has no room for these names is given without them.
-        if plan.token(&whole).is_ok() {
-            context = whole;
-        }
-    }
+    minted.equals.iter().for_each(|dot| context.insert(*dot));
     if worker.planted.is(Bug::CoordinatorToken) {
         context.join(set_of(&minted.record).context());
     }
     let returned = request.return_set.then(|| {
         let set = set_of(&minted.record);
         GetOutcome {
-            // The write is done: a set whose token is too long is shown without one.
-            token: plan.token(set.context()).ok(),
+            token: plan.read_token(&set),
             set,
             showing: plan.showing(),
             agreed: acks.count(),
@@ -83,5 +74,5 @@ pub(super) async fn put(
             now_ms: worker.replica.now_ms(),
         }
     });
-    Ok(PutOutcome { token: plan.token(&context)?, acks, returned, etag: None })
+    Ok(PutOutcome { token: plan.token(&context, [minted.dot]), acks, returned, etag: None })
 }

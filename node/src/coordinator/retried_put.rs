@@ -62,7 +62,7 @@ pub(super) async fn covering(
         (None, None) => {}
     }
     equals.dots.into_iter().for_each(|dot| context.insert(dot));
-    if let Ok(token) = plan.token(&context) {
+    if let Some(token) = plan.exact_token(&context) {
         request.token = Some(token);
     }
     Ok(request)
