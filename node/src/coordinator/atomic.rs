@@ -152,11 +152,12 @@ fn put(
         leaf.ends_ms = equals.expires_ms;
     }
     let mut after = draft.clone();
-    let token = write(plan, &mut after, covers, leaves)?;
-    Size::of(draft.set()).may_become(Size::of(after.set()))?;
+    let token = write(plan, &mut after, covers, leaves);
+    let limit = worker.replica.set_limit(plan.key.bucket());
+    Size::of(draft.set()).may_become(Size::of(after.set()), limit)?;
     *draft = after;
     let returned = request.return_set.then(|| GetOutcome {
-        token: plan.token(draft.set().context()).ok(),
+        token: plan.read_token(draft.set()),
         set: draft.set().clone(),
         showing: plan.showing(),
         agreed: 0,
@@ -176,9 +177,7 @@ fn delete(
     check(plan, &request.conditions, draft)?;
     let tombstone = Leaf { payload: Payload::Tombstone, ends_ms: None, stamp: None };
     let covers = covered(plan, draft.set(), seen);
-    let mut after = draft.clone();
-    let token = write(plan, &mut after, covers, vec![tombstone])?;
-    *draft = after;
+    let token = write(plan, draft, covers, vec![tombstone]);
     Ok(DeleteOutcome { token, acks: Acks::NONE })
 }
 
@@ -195,15 +194,10 @@ fn covered(plan: &Plan, read: &SiblingSet, seen: Option<Context>) -> Context {
 }
 
 /// Returns the client's new token.
-fn write(
-    plan: &Plan,
-    draft: &mut Draft,
-    mut covers: Context,
-    leaves: Vec<Leaf>,
-) -> Result<String, RequestError> {
+fn write(plan: &Plan, draft: &mut Draft, mut covers: Context, leaves: Vec<Leaf>) -> String {
     let dot = draft.write(covers.clone(), leaves);
     covers.insert(dot);
-    plan.token(&covers)
+    plan.token(&covers, [dot])
 }
 
 fn etag(plan: &Plan, draft: &Draft) -> Option<String> {
@@ -217,10 +211,9 @@ fn check(plan: &Plan, conditions: &Conditions, draft: &Draft) -> Result<(), Requ
         .then(|| conditions.failure(etag(plan, draft).as_deref()))
         .flatten();
     let Some(reason) = failure else { return Ok(()) };
-    let context = Some(draft.set().context()).filter(|context| !context.is_empty());
     Err(RequestError::ConditionFailed {
         reason: reason.to_string(),
-        token: context.and_then(|context| plan.token(context).ok()),
+        token: plan.read_token(draft.set()),
     })
 }
 

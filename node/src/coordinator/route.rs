@@ -40,7 +40,7 @@ async fn coordinate_get(
     let options = plan.read_options(get.r, get.sloppy, get.deadline);
     let Read { set, agreed, responders } = read(worker, plan, &options).await?;
     let set = set.whole()?;
-    let token = (!set.context().is_empty()).then(|| plan.token(set.context())).transpose()?;
+    let token = plan.read_token(&set);
     let (showing, replicas, now_ms) =
         (plan.showing(), plan.replicas(), plan.now_ms(&worker.replica));
     Ok(GetOutcome { set, showing, token, agreed, responders, replicas, now_ms })

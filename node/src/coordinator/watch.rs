@@ -62,6 +62,10 @@ pub(super) async fn watch(
             worker.metrics.watch_reads.fetch_add(1, Relaxed);
             let get = GetRequest { deadline: Instant::now() + timeout, ..get.clone() };
             let outcome = Box::pin(route::get(worker, get)).await?;
+            if outcome.token == request.token {
+                // An abbreviated token stands for the whole context that it was issued for.
+                seen.context.join(outcome.set.context());
+            }
             let is_news = match seen.judge(&outcome) {
                 News::Nothing => false,
                 News::Certain => true,
