@@ -192,10 +192,10 @@ impl StandIns {
         order: Order,
         durability: Durability,
     ) -> Result<Applied<Minted>, LocalError> {
-        let stamped = self.owned.stamped(order)?;
+        let (stamped, limit) = (self.owned.stamped(order)?, self.owned.set_limit(key.bucket()));
         let (minter, planted) = (self.owned.minter().clone(), self.owned.planted());
         let mint = move |old: Option<&[u8]>| {
-            mint_into(old, &minter, stamped, planted)
+            mint_into(old, &minter, stamped, limit, planted)
                 .map(|minted| (Some(minted.record.clone()), minted))
         };
         self.store_copy(key, None, durability, mint).await

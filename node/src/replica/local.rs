@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use bytes::{Buf, Bytes};
-use kvasir_core::ring::{Clears, Document, Durability};
+use kvasir_core::ring::{Clears, Document, Durability, Restores};
 use kvasir_core::version::{HybridClock, Minter, Outranked, Record, SiblingSet, Stamp};
 use kvasir_storage::{Applied, Change, ReadError, Store, TableKey, Ticket, WriteError};
 
@@ -17,7 +17,7 @@ use super::error::LocalError;
 use super::generation::Generation;
 
 use super::merkle_tree::Trees;
-use super::order::{Minted, Order, excerpt, mint_into};
+use super::order::{Minted, Order, SetLimit, excerpt, mint_into};
 use super::pending_erase::Leaving;
 use super::usage::Usage;
 use crate::planted::{Bug, Planted};
@@ -56,6 +56,7 @@ pub struct Replica {
     room: Arc<Room>,
     usage: Arc<Usage>,
     clears: ArcSwap<Clears>,
+    restores: ArcSwap<Restores>,
     /// For how long an expired value is kept.
     expired_kept_ms: u64,
 }
@@ -81,6 +82,7 @@ impl Replica {
             room: Arc::new(Room::new(0)),
             usage: Arc::default(),
             clears: ArcSwap::default(),
+            restores: ArcSwap::default(),
             expired_kept_ms: u64::MAX,
         }
     }
@@ -113,6 +115,16 @@ impl Replica {
         self.trees.know(&document.token_secret.0);
         self.usage.partition_by(document.partition_bits);
         self.clears.store(Arc::new(document.clears.clone()));
+        self.restores.store(Arc::new(document.restores.clone()));
+    }
+
+    /// How large writes may make the keys of a bucket. While it is locked, the client ports admit
+    /// only its restore, so a forwarded write need not say that it belongs to one.
+    pub fn set_limit(&self, bucket: &[u8]) -> SetLimit {
+        match self.restores.load().0.values().any(|lock| lock.locks(bucket)) {
+            true => SetLimit::RESTORE,
+            false => SetLimit::CLIENT,
+        }
     }
 
     pub fn usage(&self) -> &Usage {
@@ -323,10 +335,10 @@ impl Replica {
         order: Order,
         durability: Durability,
     ) -> Result<Ticket<Updated<Minted>>, LocalError> {
-        let stamped = self.stamped(order)?;
+        let (stamped, limit) = (self.stamped(order)?, self.set_limit(key.bucket()));
         let (minter, planted) = (self.minter.clone(), self.planted);
         Ok(self.store.update(key, engine(durability), move |old| {
-            match mint_into(old, &minter, stamped, planted) {
+            match mint_into(old, &minter, stamped, limit, planted) {
                 Ok(minted) => (Change::Put(minted.record.clone()), Ok(minted)),
                 Err(error) => (Change::Keep, Err(error)),
             }

@@ -40,7 +40,7 @@ pub use merkle_tree::{LookError, Trees};
 pub use move_stats::MoveMetrics;
 pub use moving::Moving;
 pub use observer::Observers;
-pub use order::{Minted, Order, Size, Writes};
+pub use order::{Minted, Order, SetLimit, Size, Writes};
 pub use reclaim::Holder;
 pub use usage::Usage;
 pub use view::{Duty, Formed, Member, OtherVersion, Pass, View, Views};

@@ -7,10 +7,23 @@ use kvasir_core::version::{
 };
 
 use super::error::LocalError;
+use crate::peer::frame::BODY_MAX_BYTES;
 use crate::planted::{Bug, Planted};
 
-/// Bytes of values up to which clients may add siblings to one key, so that a set always travels whole.
-const SET_MAX_BYTES: usize = VALUE_HARD_MAX_BYTES;
+/// Up to which size writes may grow the set of one key.
+#[derive(Debug, Clone, Copy)]
+pub struct SetLimit {
+    siblings: usize,
+    /// Of all values.
+    bytes: usize,
+}
+
+impl SetLimit {
+    /// Leaves room for merges, so that a set always travels whole.
+    pub(super) const CLIENT: Self = Self { siblings: SIBLINGS_REFUSE, bytes: VALUE_HARD_MAX_BYTES };
+    /// Whatever merges have made and a backup could read, which is what fits into a frame.
+    pub(super) const RESTORE: Self = Self { siblings: usize::MAX, bytes: BODY_MAX_BYTES };
+}
 
 /// What a client wants written, before it has a dot.
 #[derive(Debug, Clone)]
@@ -106,6 +119,7 @@ pub(super) fn mint_into(
     old: Option<&[u8]>,
     minter: &Minter,
     (Order { mut context, writes, over, incarnation }, own): (Order, Stamp),
+    limit: SetLimit,
     planted: Planted,
 ) -> Result<Minted, LocalError> {
     let (record, omitted) = excerpt(old, &context, incarnation)?;
@@ -132,7 +146,7 @@ pub(super) fn mint_into(
             minter.mint_exactly(Some(record), (&context, &[]), siblings, &counts)?
         }
     };
-    before.may_become(Size::of(&minted.record.set))?;
+    before.may_become(Size::of(&minted.record.set), limit)?;
     let kvasir_core::version::Minted { dot, record, mut delta, equals } = minted;
     let record = Bytes::from(record.encode_with(&omitted));
     // A replica that misses this write frees the value when its old TTL is over (`kvasir_core::version::expiry`).
@@ -162,12 +176,12 @@ impl Size {
     ///
     /// # Errors
     /// [`LocalError::TooManySiblings`].
-    pub fn may_become(self, after: Self) -> Result<(), LocalError> {
+    pub fn may_become(self, after: Self, limit: SetLimit) -> Result<(), LocalError> {
         let Self { siblings, bytes } = self;
-        if after.siblings > SIBLINGS_REFUSE.max(siblings) {
-            return Err(LocalError::TooManySiblings { siblings, limit: SIBLINGS_REFUSE });
+        if after.siblings > limit.siblings.max(siblings) {
+            return Err(LocalError::TooManySiblings { siblings, limit: limit.siblings });
         }
-        if after.bytes > SET_MAX_BYTES.max(bytes) {
+        if after.bytes > limit.bytes.max(bytes) {
             return Err(LocalError::TooManySiblings { siblings, limit: siblings });
         }
         Ok(())

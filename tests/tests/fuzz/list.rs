@@ -63,7 +63,7 @@ fn batch(input: &[u8]) -> String {
     };
     let deadline = Instant::now() + Duration::from_secs(5);
     let limits = HttpLimits { value_max_bytes: 64, ..HttpLimits::default() };
-    let terms = Terms { query: Query::default(), limits, deadline, repeats: false };
+    let terms = Terms { query: Query::default(), limits, deadline, repeats: false, restore: None };
     let mut outcome = format!("{form:?}");
     for item in items.into_iter().take(2) {
         outcome += match item.read(&terms) {

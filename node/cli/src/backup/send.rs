@@ -27,6 +27,11 @@ const AT_ONCE: usize = 8;
 /// Before what was refused is sent again.
 const PAUSE: Duration = Duration::from_millis(250);
 
+/// Refusals of an owner that has not yet learned of the restore's lock or of the bucket's mode.
+const OF_LAGGING_OWNER: [&str; 2] = ["too_many_siblings", "bad_value"];
+/// For how long those are tried again.
+const LAG: Duration = Duration::from_secs(10);
+
 /// What was written.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Sent {
@@ -65,6 +70,8 @@ struct Item {
 struct Told {
     status: u16,
     #[serde(default)]
+    code: String,
+    #[serde(default)]
     detail: String,
     #[serde(default)]
     hint: Option<String>,
@@ -88,22 +95,25 @@ impl Sender<'_> {
                 }
                 kept = true;
                 if value.bytes.len() > ALONE_BYTES {
+                    // Batches are not polled meanwhile, and would run into their deadlines.
+                    while under_way.next().await.transpose()?.is_some() {}
                     self.alone(&bucket, &pair.key, value).await?;
                     continue;
                 }
                 bytes += value.bytes.len();
                 batch.push(item(&bucket, &pair.key, &value));
+                // The siblings of one key may be more than a batch can hold.
+                if batch.len() >= BATCH.0 || bytes >= BATCH.1 {
+                    under_way.push(self.batch(std::mem::take(&mut batch)));
+                    bytes = 0;
+                }
+                while under_way.len() >= AT_ONCE {
+                    under_way.next().await.transpose()?;
+                    tell(read);
+                }
             }
             sent.keys += u64::from(kept);
             sent.value_bytes += if kept { value_bytes } else { 0 };
-            if batch.len() >= BATCH.0 || bytes >= BATCH.1 {
-                under_way.push(self.batch(std::mem::take(&mut batch)));
-                bytes = 0;
-            }
-            while under_way.len() >= AT_ONCE {
-                under_way.next().await.transpose()?;
-                tell(read);
-            }
         }
         if !batch.is_empty() {
             under_way.push(self.batch(batch));
@@ -125,6 +135,7 @@ impl Sender<'_> {
     /// Sends puts until each is acknowledged. Those that a node could not do now are sent again.
     async fn batch(&self, mut items: Vec<Item>) -> Result<(), Failure> {
         let (until, mut repeats) = (Instant::now() + self.timeout, self.repeats);
+        let caught_up = Instant::now() + LAG;
         loop {
             let body = serde_json::to_vec(&items).expect("plain data always has a JSON form");
             let repeated = repeats.then(|| ("x-kvasir-repeats", "true".to_owned()));
@@ -155,7 +166,8 @@ impl Sender<'_> {
             });
             let Some(told) = last else { return Ok(()) };
             let passing = matches!(told.status, 429 | 500 | 503 | 504 | 507);
-            if !passing || Instant::now() + PAUSE >= until {
+            let lags = OF_LAGGING_OWNER.contains(&told.code.as_str()) && Instant::now() < caught_up;
+            if !(passing || lags) || Instant::now() + PAUSE >= until {
                 let exit = if passing { Exit::Unavailable } else { Exit::Error };
                 let next = told.hint.unwrap_or_else(|| "see `kvasir status`".to_owned());
                 let message =
@@ -175,8 +187,18 @@ impl Sender<'_> {
         let repeated = self.repeats.then(|| ("x-kvasir-repeats", "true".to_owned()));
         let headers: Vec<_> = repeated.into_iter().collect();
         let Some(ask) = put(&target, &headers, value) else { return Ok(()) };
-        let reply = self.client.ask(&ask).await?;
-        if reply.status == 204 { Ok(()) } else { Err(reply.failure()) }
+        let caught_up = Instant::now() + LAG;
+        loop {
+            let reply = self.client.ask(&ask).await?;
+            if reply.status == 204 {
+                return Ok(());
+            }
+            let lags = OF_LAGGING_OWNER.iter().any(|code| reply.is_problem(code));
+            if !lags || Instant::now() >= caught_up {
+                return Err(reply.failure());
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
+use kvasir_core::limits::{SIBLINGS_REFUSE, VALUE_HARD_MAX_BYTES};
 
 use super::Import;
 use super::acks::Acknowledged;
@@ -19,6 +20,11 @@ pub const WINDOW_BYTES: usize = 64 * 1024 * 1024;
 pub const TICK: Duration = Duration::from_millis(250);
 /// The place is saved at every so many ticks.
 pub const SAVE_EVERY: u32 = 4;
+
+/// The way out for a key whose siblings only a merge could make.
+const BEYOND_LIMITS: &str = "the key has more siblings than a client may write, and only some were \
+    stored: resolve them and export again, or copy the bucket with `kvasir backup create` and \
+    `kvasir backup restore`";
 
 /// A pair that was acknowledged.
 pub struct Stored {
@@ -82,6 +88,8 @@ impl Sender {
         }
         // Each follows what was read, and none the one before it: so they stand beside each other.
         let (mut expired, mut by) = (0, String::new());
+        let is_beyond_limits =
+            pair.values.len() > SIBLINGS_REFUSE || pair.value_bytes() > VALUE_HARD_MAX_BYTES;
         for value in pair.values {
             let Some(ask) = put(&format!("{path}{}", self.put), &headers, value) else {
                 expired += 1;
@@ -89,7 +97,11 @@ impl Sender {
             };
             let reply = self.client.ask_from(first, &ask).await?;
             if !matches!(reply.status, 200 | 204) {
-                return Err(reply.failure());
+                let mut failure = reply.failure();
+                if is_beyond_limits && reply.is_problem("too_many_siblings") {
+                    failure.next = BEYOND_LIMITS.to_owned();
+                }
+                return Err(failure);
             }
             retries += reply.retries;
             by = reply.header("x-kvasir-acks").unwrap_or_default().to_owned();

@@ -15,6 +15,7 @@ use futures_util::StreamExt;
 use hyper::Response;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use kvasir_core::limits::{BUCKET_MAX_BYTES, CONTENT_TYPE_MAX_BYTES, KEY_MAX_BYTES};
+use kvasir_core::ring::RestoreLock;
 use kvasir_core::version::Life;
 use serde::de::{Deserializer, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize};
@@ -27,6 +28,8 @@ use super::limits::HttpLimits;
 use super::list::NDJSON;
 use super::problem::{Code, Problem};
 use super::query::{self, Query};
+use super::time_slice::TimeSlice;
+use super::value_limit::ValueLimit;
 use super::{json, write};
 use crate::coordinator::batch::side_by_side;
 use crate::coordinator::{
@@ -38,8 +41,10 @@ use crate::coordinator::{
 pub const ITEMS_MAX: usize = 1_000;
 /// Longest body of a batch.
 pub const BODY_MAX_BYTES: usize = 8 << 20;
-/// Bytes of results after which no further key is read.
+/// Bytes of results after which no further key is read or shown.
 const RESULTS_MAX_BYTES: usize = 32 << 20;
+/// Longest explanation of why an item cannot be used.
+const DETAIL_MAX_CHARS: usize = 512;
 
 /// How the items of a body are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -92,6 +97,8 @@ pub struct Terms {
     pub deadline: Instant,
     /// The same batch was sent before, so that its puts may be stored.
     pub repeats: bool,
+    /// The restore lock that the batch holds.
+    pub restore: Option<RestoreLock>,
 }
 
 /// The items of a body.
@@ -195,7 +202,10 @@ impl Written<'_> {
     /// Why it cannot be used; the code is the one that a request of its own would get, or
     /// [`Code::BadItem`].
     pub fn read(self, terms: &Terms) -> Result<KeyRequest, Problem> {
-        let unusable = |detail: String| Problem::new(Code::BadItem, detail);
+        // The parser quotes what it did not expect, however long that is.
+        let unusable = |detail: String| {
+            Problem::new(Code::BadItem, detail.chars().take(DETAIL_MAX_CHARS).collect::<String>())
+        };
         let fields: Fields =
             serde_json::from_str(self.0.get()).map_err(|error| unusable(error.to_string()))?;
         let bucket = bucket(either("bucket", fields.bucket, fields.bucket_b64)?)?;
@@ -237,7 +247,9 @@ impl Written<'_> {
                 let value = value.ok_or_else(|| {
                     unusable("`put` needs exactly one of `value` and `value_b64`".into())
                 })?;
-                fits(&value, content_type.as_deref(), terms.limits.value_max_bytes_of(&bucket))?;
+                ValueLimit::new(&terms.limits, &bucket, terms.restore.as_ref())
+                    .check(&value, content_type.as_deref())?;
+                check_content_type(content_type.as_deref())?;
                 Ok(KeyRequest::Put(PutRequest {
                     conditions: Conditions::default(),
                     caller,
@@ -294,11 +306,7 @@ fn life(ttl: Option<&str>, expires_ms: Option<u64>) -> Result<Option<Life>, Prob
     }
 }
 
-fn fits(value: &[u8], content_type: Option<&str>, max_bytes: usize) -> Result<(), Problem> {
-    if value.len() > max_bytes {
-        let detail = format!("the value exceeds {max_bytes} bytes");
-        return Err(Problem::new(Code::ValueTooLarge, detail));
-    }
+fn check_content_type(content_type: Option<&str>) -> Result<(), Problem> {
     let text = content_type.unwrap_or("a/b");
     let plain = HeaderValue::from_str(text).is_ok() && text.is_ascii();
     if !plain || text.is_empty() || text.len() > CONTENT_TYPE_MAX_BYTES {
@@ -370,29 +378,27 @@ pub async fn answer(
     terms: &Terms,
     may: impl Fn(&KeyRequest) -> Result<(), Problem>,
 ) -> Answer {
-    let used = Cell::new(0);
+    let (used, slice) = (Cell::new(0), TimeSlice::new());
+    let (used, may) = (&used, &may);
     let results = side_by_side(items, |written| {
-        let (used, item) = (&used, written.read(terms));
-        let item = item.and_then(|item| may(&item).map(|()| item));
-        async move {
-            let told = match item {
+        slice.part(async move {
+            let told = match written.read(terms).and_then(|item| may(&item).map(|()| item)) {
                 Err(problem) => refused(problem),
-                Ok(KeyRequest::Get(_)) if used.get() > RESULTS_MAX_BYTES => full(),
-                Ok(item) => one(coordinator, item).await,
+                Ok(item) => one(coordinator, item, || used.get() > RESULTS_MAX_BYTES).await,
             };
             let text = json::to_vec(&told);
             used.set(used.get() + text.len());
             text
-        }
+        })
     });
     let (open, between, end) = match form {
         Form::Array => ("[", ",\n", "]\n"),
         Form::Lines => ("", "\n", "\n"),
     };
-    let mut body = open.as_bytes().to_vec();
-    let mut results = std::pin::pin!(results.enumerate());
-    while let Some((number, text)) = results.next().await {
-        body.extend_from_slice(if number > 0 { between.as_bytes() } else { b"" });
+    let results: Vec<Vec<u8>> = slice.run(results.collect()).await;
+    let mut body = Vec::with_capacity(used.get() + results.len() * between.len() + 3);
+    for (number, text) in results.into_iter().enumerate() {
+        body.extend_from_slice(if number > 0 { between } else { open }.as_bytes());
         body.extend_from_slice(&text);
     }
     body.extend_from_slice(end.as_bytes());
@@ -413,9 +419,15 @@ fn full() -> Told {
     refused(Problem::new(Code::BatchTooLarge, detail))
 }
 
-async fn one(coordinator: &impl Coordinator, item: KeyRequest) -> Told {
+/// `is_full` tells whether earlier results have used up the response.
+async fn one(coordinator: &impl Coordinator, item: KeyRequest, is_full: impl Fn() -> bool) -> Told {
     let is_write = !matches!(item, KeyRequest::Get(_));
+    if !is_write && is_full() {
+        return full();
+    }
     match item.run(coordinator).await {
+        // The reads that ran beside this one may have been large.
+        Ok(KeyOutcome::Get(_)) if is_full() => full(),
         Ok(KeyOutcome::Get(outcome)) => found(&outcome),
         Ok(KeyOutcome::Put(outcome)) => stored(outcome.token, &outcome.acks),
         Ok(KeyOutcome::Delete(outcome)) => stored(outcome.token, &outcome.acks),
@@ -454,7 +466,7 @@ mod tests {
     fn terms() -> Terms {
         let deadline = Instant::now() + Duration::from_secs(5);
         let limits = HttpLimits { value_max_bytes: 10, ..HttpLimits::default() };
-        Terms { query: Query::default(), limits, deadline, repeats: false }
+        Terms { query: Query::default(), limits, deadline, repeats: false, restore: None }
     }
 
     fn read(body: &str) -> Result<Vec<Result<KeyRequest, Code>>, Code> {

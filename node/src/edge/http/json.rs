@@ -31,12 +31,47 @@ pub(super) fn to_vec(value: &impl Serialize) -> Vec<u8> {
     out
 }
 
+/// What parsing a JSON text into a tree would allocate, counted without allocating. A short text
+/// can take a hundred times its length.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Complexity {
+    /// Elements of arrays and members of objects; an empty array or object counts one.
+    pub values: usize,
+    pub objects: usize,
+}
+
+impl Complexity {
+    /// The text need not be valid.
+    pub fn of(text: &[u8]) -> Self {
+        let (mut found, mut rest, mut in_string) = (Self::default(), text, false);
+        while let [byte, after @ ..] = rest {
+            rest = after;
+            match (byte, in_string) {
+                (b'"', _) => in_string = !in_string,
+                (b'\\', true) => rest = rest.get(1..).unwrap_or_default(),
+                (b',' | b'[', false) => found.values += 1,
+                (b'{', false) => {
+                    found = Self { values: found.values + 1, objects: found.objects + 1 }
+                }
+                _ => {}
+            }
+        }
+        found
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use base64::Engine;
     use bytes::Bytes;
 
     use super::*;
+
+    #[test]
+    fn complexity_counts_nothing_inside_strings() {
+        let found = Complexity::of(br#"{"a,[{": [1, "\",{", "\\", {}]}"#);
+        assert_eq!(found, Complexity { values: 6, objects: 2 });
+    }
 
     #[test]
     fn bytes_of_any_length_become_padded_base64() {

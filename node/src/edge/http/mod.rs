@@ -26,7 +26,7 @@ pub mod framing;
 pub mod gateway;
 pub mod get;
 pub mod headers;
-mod json;
+pub mod json;
 mod key_request;
 pub mod limits;
 pub mod list;
@@ -37,6 +37,8 @@ pub mod query;
 mod restores;
 pub mod server;
 pub mod stats;
+mod time_slice;
+mod value_limit;
 mod watch;
 pub mod write;
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use hyper::body::Body;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
+use kvasir_core::ring::check::MAX_BUCKETS;
 use kvasir_core::ring::{RestoreLock, RestoreRefused};
 
 use super::body::{self, Budget};
@@ -53,10 +54,20 @@ where
     }
 }
 
+/// The lock with the id that a request names, if there is one.
+pub(super) fn held(buckets: &dyn Buckets, id: Option<u64>) -> Option<RestoreLock> {
+    let id = id?;
+    buckets.list().ok()?.restores.0.remove(&id)
+}
+
 fn parse(text: &[u8]) -> Result<RestoreLock, Problem> {
     let bad =
         |detail: String| Problem::new(Code::BadBody, detail).next("Use `kvasir backup restore`.");
     let lock: RestoreLock = serde_json::from_slice(text).map_err(|error| bad(error.to_string()))?;
+    // Every request is compared with each of these names.
+    if lock.buckets.len() > MAX_BUCKETS {
+        return Err(bad(format!("a restore can select at most {MAX_BUCKETS} buckets")));
+    }
     if lock.source.is_some() { Ok(lock) } else { Err(bad("the lock has no `source`".to_owned())) }
 }
 
