@@ -41,12 +41,13 @@ use super::query::{self, Asked, Query};
 use super::restores;
 use super::server::Handler;
 use super::stats::HttpStats;
+use super::value_limit::ValueLimit;
 use super::watch::{self, Watchers};
 use super::write;
 use crate::backpressure::Pressure;
 use crate::coordinator::{
     Caller, Conditions, Coordinator, DeleteRequest, GetOutcome, KeyRequest, PutRequest,
-    RequestError, WatchOutcome, WatchRequest,
+    RequestError, Showing, WatchOutcome, WatchRequest,
 };
 use crate::edge::access::{Access, Wish, shown};
 use crate::edge::admission::{BATCH, Gate, ONE};
@@ -395,10 +396,10 @@ impl<C: Coordinator + 'static> Api<C> {
         bytes.fetch_add(body.len() as u64, Relaxed);
         let items = batch::items(&body)?;
         let _permit = self.gate.enter(BATCH)?;
-        let life = headers::restore(&head.headers)?.map(|_| Life::UNLIMITED);
-        let query = Query { life, ..query };
-        let terms =
-            Terms { deadline: self.deadline(&query), query, limits: limits.clone(), repeats };
+        let holder = headers::restore(&head.headers)?;
+        let query = Query { life: holder.map(|_| Life::UNLIMITED), ..query };
+        let (deadline, restore) = (self.deadline(&query), restores::held(&*self.buckets, holder));
+        let terms = Terms { deadline, query, limits: limits.clone(), repeats, restore };
         let may = |item: &KeyRequest| {
             let (bucket, rights) = match item {
                 KeyRequest::Get(get) => (&get.bucket, Rights::READ),
@@ -418,7 +419,8 @@ impl<C: Coordinator + 'static> Api<C> {
         self.gate.may_tell()?;
         let _permit = self.gate.enter(ONE)?;
         let outcome = self.look(&request, false).await?;
-        if outcome.set.siblings().len() > 1 && outcome.view().groups.len() > 1 {
+        let may_conflict = outcome.showing == Showing::Siblings && outcome.set.siblings().len() > 1;
+        if may_conflict && outcome.view().groups.len() > 1 {
             self.stats.conflicts_shown.fetch_add(1, Relaxed);
         }
         Ok(get::answer(&outcome, &wishes))
@@ -465,8 +467,14 @@ impl<C: Coordinator + 'static> Api<C> {
             self.gate.may_tell()?;
         }
         self.gate.judge(ONE)?;
-        let limits = (&self.limits, self.limits.value_max_bytes_of(&request.bucket));
+        let limit = ValueLimit::new(
+            &self.limits,
+            &request.bucket,
+            restores::held(&*self.buckets, request.restore).as_ref(),
+        );
+        let limits = (&self.limits, limit.body_max_bytes(content_type.as_deref()));
         let (value, _taken) = body::read(body, headers, limits, &self.budget).await?;
+        limit.check(&value, content_type.as_deref())?;
         // The locks may have changed while the body came in.
         self.buckets
             .admit(&request.bucket, request.restore)
