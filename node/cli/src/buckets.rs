@@ -14,8 +14,8 @@ use kvasir_core::admin_api::{BucketAnswer, BucketList, Cleared};
 use kvasir_core::quorum::Level;
 use kvasir_core::ring::{Atomic, BucketSettings, Durability, Mode, SettingsChange};
 use kvasir_core::usage::ClusterUsage;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Target;
@@ -23,6 +23,7 @@ use super::client::{Ask, Client, Repeat, Reply};
 use super::failure::{Exit, Failure};
 use super::output::{self, Format};
 use super::progress::Progress;
+use super::sanitize::escaped;
 
 const TITLES: [&str; 9] =
     ["BUCKET", "R", "W", "DURABILITY", "SLOPPY", "TTL", "MODE", "ATOMIC", "SETTINGS"];
@@ -81,15 +82,15 @@ pub struct Show {
 /// Arguments of `kvasir bucket set`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Examples:
-  kvasir bucket set sessions --ttl 30m --durability periodic
+  kvasir bucket set sessions --mode lastWriteWins --ttl 30m --durability periodic
   kvasir bucket set accounts -w all --sloppy false
   kvasir bucket set sessions --ttl none
   kvasir bucket set redis-0 --atomic conditional
 
 Omitted settings are unchanged. The first change declares the bucket, starting from the cluster
-defaults. A declaration cannot be removed, and its mode cannot be changed. Servers on
-non-loopback addresses require a token (--token-file): the admin token, or that of a user with
-the admin permission on the bucket.")]
+defaults. A declaration cannot be removed, and its mode cannot be changed, so pass --mode with the
+first change. Servers on non-loopback addresses require a token (--token-file): the admin token,
+or that of a user with the admin permission on the bucket.")]
 pub struct Set {
     /// Name of the bucket, 1 to 255 bytes
     pub bucket: String,
@@ -116,6 +117,9 @@ pub struct Set {
     /// conditional or all
     #[arg(long, value_name = "WRITES", value_parser = atomic)]
     pub atomic: Option<Atomic>,
+    /// Set the mode even if that hides values of keys with siblings
+    #[arg(long, requires = "mode")]
+    pub force: bool,
     /// Connection and output options
     #[command(flatten)]
     pub asked: Asked,
@@ -300,9 +304,10 @@ async fn set(arguments: &Set) -> Result<Exit, Failure> {
     })?;
     let client = arguments.asked.client()?;
     let target = format!(
-        "{}?timeout={}ms",
+        "{}?timeout={}ms{}",
         path(arguments.bucket.as_bytes()),
-        client.attempt().as_millis().max(1)
+        client.attempt().as_millis().max(1),
+        if arguments.force { "&force=true" } else { "" }
     );
     // The same change again is the same change.
     let ask = Ask {
@@ -312,7 +317,17 @@ async fn set(arguments: &Set) -> Result<Exit, Failure> {
         body: Bytes::from(body),
         repeat: Repeat::Always,
     };
-    shown(&arguments.asked, &client.ask(&ask).await?)
+    let reply = client.ask(&ask).await?;
+    if let Some(warning) = read::<Changed>(&reply)?.warning {
+        eprintln!("warning: {}", escaped(&warning));
+    }
+    shown(&arguments.asked, &reply)
+}
+
+/// What the response to a change has besides the settings.
+#[derive(Deserialize)]
+struct Changed {
+    warning: Option<String>,
 }
 
 impl Asked {

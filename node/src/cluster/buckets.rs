@@ -126,7 +126,7 @@ fn all_upgraded(
 
 /// The mode of a bucket that is a Redis database and has no entry yet: whoever gives it other settings before its first
 /// command would else make it one that the Redis port refuses for ever.
-fn first_mode(document: &Document, bucket: &BucketName) -> Option<Mode> {
+pub fn first_mode(document: &Document, bucket: &BucketName) -> Option<Mode> {
     let is_new = !document.buckets.contains_key(bucket);
     (is_new && bucket.is_database()).then_some(Mode::Redis)
 }

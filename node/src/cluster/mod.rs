@@ -27,6 +27,7 @@ mod tenure_start;
 pub mod tenures;
 pub mod unfit;
 
+pub use buckets::first_mode;
 pub use changes::Changes;
 pub use control::Control;
 pub use errors::{ChangeError, ProposeError};

@@ -1,14 +1,16 @@
 //! Bucket settings as the client port of one worker sees them: read from the view, changed through the
 //! control thread.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use futures_util::future::LocalBoxFuture;
 use kvasir_core::admin_api::{BucketAnswer, BucketList};
-use kvasir_core::ring::{BucketName, RestoreLock, SettingsChange};
+use kvasir_core::ring::{BucketName, Mode, RestoreLock, SettingsChange};
 
 use crate::cluster::ProposeError;
-use crate::cluster::{BucketChange, ChangeError, ControlHandle};
+use crate::cluster::{BucketChange, ChangeError, ControlHandle, first_mode};
+use crate::coordinator::{ModeEffect, Worker};
 use crate::edge::http::buckets::{Buckets, SettingsError};
 use crate::replica::{Formed, Views};
 
@@ -18,11 +20,36 @@ pub struct Settings {
     pub views: Arc<Views>,
     /// The control thread.
     pub control: ControlHandle,
+    /// Lists the keys of a bucket whose mode is to change.
+    pub coordinator: Rc<Worker>,
 }
 
 impl Settings {
     fn formed(&self) -> Result<Arc<Formed>, SettingsError> {
         self.views.load().formed.clone().ok_or(SettingsError::NotFormed)
+    }
+
+    /// Refuses to declare a bucket with a mode under which its keys would read differently.
+    async fn check_mode(
+        &self,
+        bucket: &BucketName,
+        mode: Option<Mode>,
+    ) -> Result<(), SettingsError> {
+        let formed = self.formed()?;
+        let document = formed.ring.document();
+        let Some(mode) = mode.or(first_mode(document, bucket)) else { return Ok(()) };
+        let reads_alike = (mode == Mode::Siblings) == (document.defaults.mode == Mode::Siblings);
+        if reads_alike || document.buckets.contains_key(bucket) {
+            return Ok(());
+        }
+        let certain = match self.coordinator.mode_effect(bucket).await {
+            Ok(ModeEffect::None) => return Ok(()),
+            // Another node has declared it meanwhile, so the change is void or refused as usual.
+            _ if self.settings(bucket.clone())?.declared => return Ok(()),
+            Ok(effect) => effect == ModeEffect::ChangesValues,
+            Err(cause) => return Err(SettingsError::KeysUnchecked(cause)),
+        };
+        Err(SettingsError::HasKeys { bucket: bucket.to_string(), certain })
     }
 }
 
@@ -36,6 +63,17 @@ impl Buckets for Settings {
     }
 
     fn change(
+        &self,
+        bucket: BucketName,
+        change: SettingsChange,
+    ) -> LocalBoxFuture<'_, Result<BucketAnswer, SettingsError>> {
+        Box::pin(async move {
+            self.check_mode(&bucket, change.mode).await?;
+            self.force_change(bucket, change).await
+        })
+    }
+
+    fn force_change(
         &self,
         bucket: BucketName,
         change: SettingsChange,

@@ -470,8 +470,11 @@ impl Worker {
         let listener = PeerListener::new(net, me, handler, limits, stats, pressure.clone());
         let accepting = listener.clone();
         let peers_task = tokio::task::spawn_local(async move { accepting.run(peer).await });
-        let settings =
-            Rc::new(Settings { views: shared.views.clone(), control: shared.control.clone() });
+        let settings = Rc::new(Settings {
+            views: shared.views.clone(),
+            control: shared.control.clone(),
+            coordinator: coordinator.clone(),
+        });
         let (limits, stats) = (bounds::http(&config), shared.http_stats.clone());
         let clock = world.clock.clone();
         let wall_ms: Rc<dyn Fn() -> u64> = Rc::new(move || clock.wall_ms());

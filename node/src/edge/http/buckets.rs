@@ -18,13 +18,15 @@ use kvasir_core::ring::{
     Atomic, BucketName, BucketRefused, RestoreLock, RestoreRefused, SettingsChange,
 };
 use kvasir_core::usage::ClusterUsage;
+use serde::Serialize;
 
 use super::body::{self, Budget};
 use super::content::Answer;
 use super::content::json;
 use super::limits::HttpLimits;
 use super::problem::{Code, Problem};
-use super::query;
+use super::{query, write};
+use crate::coordinator::RequestError;
 
 /// Longest body of a change: all settings have far fewer bytes.
 const BODY_MAX_BYTES: usize = 4 * 1024;
@@ -56,6 +58,15 @@ pub trait Buckets {
         change: SettingsChange,
     ) -> LocalBoxFuture<'_, Result<BucketAnswer, SettingsError>>;
 
+    /// The same without checking whether a new mode hides values.
+    fn force_change(
+        &self,
+        bucket: BucketName,
+        change: SettingsChange,
+    ) -> LocalBoxFuture<'_, Result<BucketAnswer, SettingsError>> {
+        self.change(bucket, change)
+    }
+
     /// Records a clear of the bucket in the cluster document, and returns the epoch.
     fn clear(&self, bucket: BucketName) -> LocalBoxFuture<'_, Result<u64, SettingsError>>;
 
@@ -82,6 +93,26 @@ pub enum SettingsError {
     /// No such settings can be. A retry does not help.
     #[error(transparent)]
     Refused(#[from] BucketRefused),
+    /// Another mode would change what keys of the bucket show, or may. A retry does not help.
+    #[error(
+        "the mode of bucket {bucket} was not changed: {}; to accept the loss, run \
+         `kvasir bucket set BUCKET --mode MODE --force`",
+        if *.certain {
+            "it has keys with concurrent values, which the new mode would hide unless they are \
+             resolved first"
+        } else {
+            "it has too many keys to check that the new mode hides no values"
+        }
+    )]
+    HasKeys {
+        /// Its name, escaped.
+        bucket: String,
+        /// Whether such a key was found.
+        certain: bool,
+    },
+    /// The keys could not be listed. A retry helps once their owners are up.
+    #[error("cannot check whether the bucket's new mode would hide values: {0}")]
+    KeysUnchecked(RequestError),
     /// The restore locks do not allow it.
     #[error(transparent)]
     Restore(#[from] RestoreRefused),
@@ -163,7 +194,7 @@ where
     B: Body<Data = Bytes>,
     B::Error: std::fmt::Display,
 {
-    let timeout = timeout(&head, limits)?;
+    let (force, timeout) = change_query(&head, limits)?;
     let (text, _taken) = body::read(body, &head.headers, (limits, BODY_MAX_BYTES), budget)
         .await
         .map_err(|problem| match problem.code() {
@@ -171,9 +202,46 @@ where
             _ => problem,
         })?;
     let change = wanted(&text)?;
-    let outcome = tokio::time::timeout(timeout, buckets.change(bucket, change)).await;
+    let fixes_mode = change.mode.is_none()
+        && !bucket.is_database()
+        && buckets.settings(bucket.clone()).is_ok_and(|before| !before.declared);
+    let changing =
+        if force { buckets.force_change(bucket, change) } else { buckets.change(bucket, change) };
+    let outcome = tokio::time::timeout(timeout, changing).await;
     let outcome = outcome.unwrap_or(Err(SettingsError::NoMajority { may_be_chosen: true }));
-    outcome.map(|answer| json(&answer)).map_err(|error| problem(&error))
+    let answer = outcome.map_err(|error| problem(&error))?;
+    let warning = fixes_mode.then(|| {
+        let mode = serde_json::to_string(&answer.settings.mode).unwrap_or_default();
+        format!(
+            "this first change declared the bucket and fixed its mode as {} for good; for another \
+             mode, use a new bucket and name the mode in its first change",
+            mode.trim_matches('"')
+        )
+    });
+    Ok(json(&Changed { answer, warning }))
+}
+
+/// The response to a change.
+#[derive(Serialize)]
+struct Changed {
+    #[serde(flatten)]
+    answer: BucketAnswer,
+    /// An effect that the caller did not ask for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
+}
+
+/// The parameters `force` and `timeout`.
+fn change_query(head: &Parts, limits: &HttpLimits) -> Result<(bool, Duration), Problem> {
+    let pairs = head.uri.query().unwrap_or_default().split('&');
+    let force = match Vec::from_iter(pairs.clone().filter_map(|pair| pair.strip_prefix("force=")))[..]
+    {
+        [] | ["false"] => false,
+        ["true"] => true,
+        [_] => return Err(Problem::new(Code::BadQueryValue, "`force` must be true or false")),
+        _ => return Err(Problem::new(Code::RepeatedQuery, "`force` is given more than once")),
+    };
+    Ok((force, timeout_in(pairs.filter(|pair| !pair.starts_with("force=")), limits)?))
 }
 
 /// The change in a body; an empty body changes nothing but declares the bucket.
@@ -225,6 +293,8 @@ pub(super) fn timeout_in<'a>(
 pub(super) fn problem(error: &SettingsError) -> Problem {
     let code = match error {
         SettingsError::NotFormed => Code::NotFormed,
+        SettingsError::HasKeys { .. } => Code::BucketHasKeys,
+        SettingsError::KeysUnchecked(cause) => write::problem(cause, false).code(),
         SettingsError::Refused(BucketRefused::ModeFixed { .. }) => Code::BucketModeFixed,
         SettingsError::Refused(BucketRefused::TooMany) => Code::TooManyBuckets,
         SettingsError::Refused(_) | SettingsError::Illegal { .. } => Code::ImpossibleSettings,
@@ -243,6 +313,9 @@ pub(super) fn problem(error: &SettingsError) -> Problem {
         }
         SettingsError::Refused(BucketRefused::TooMany) => {
             problem.with("limit", kvasir_core::ring::check::MAX_BUCKETS as u64)
+        }
+        SettingsError::KeysUnchecked(_) => {
+            problem.next("Try again when the nodes are back; force=true skips the check.")
         }
         SettingsError::Illegal { rule, .. } => problem.with("rule", rule.as_str()),
         SettingsError::NoMajority { may_be_chosen } => {

@@ -104,6 +104,8 @@ codes! {
         "Read the key, resolve its siblings, and write the result with the X-Kvasir-Context of that read."
     BucketModeFixed "bucket_mode_fixed" 409 "The bucket was declared with a different mode."
         "Use another bucket; a bucket's mode cannot be changed."
+    BucketHasKeys "bucket_has_keys" 409 "Another mode could hide values of this bucket."
+        "Resolve its siblings, clear it or use another bucket; force=true sets the mode anyway."
     TooManyBuckets "too_many_buckets" 409 "The limit on declared buckets is reached."
         "Reuse a declared bucket, or use an undeclared one, which has the default settings."
     PreconditionFailed "precondition_failed" 412 "The If-Match or If-None-Match condition failed."

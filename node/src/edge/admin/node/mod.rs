@@ -1,6 +1,7 @@
 //! The admin API's backend: reads the control thread's state and commits changes by consensus.
 
 pub mod inspect;
+mod modes;
 mod repairs;
 pub mod report;
 
@@ -122,7 +123,10 @@ impl AdminBackend for Backend {
     }
 
     fn put_document(&self, put: DocumentPut) -> LocalBoxFuture<'_, Answered<DocumentAnswer>> {
-        Box::pin(self.changes.put(put))
+        Box::pin(async move {
+            modes::check(&self.shared, &self.control, &put).await?;
+            self.changes.put(put).await
+        })
     }
 
     fn init(&self, request: InitRequest) -> LocalBoxFuture<'_, Answered<DocumentAnswer>> {
