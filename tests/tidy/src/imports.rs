@@ -171,7 +171,7 @@ const NODE: &[Row] = &[
     ),
     ("edge/accept", &["world", "remote", "edge/http"]),
     ("edge/bounds", &["config", "backpressure", "peer", "pubsub", "edge/http", "edge/redis"]),
-    ("edge/settings", &["cluster", "replica", "edge/http"]),
+    ("edge/settings", &["cluster", "coordinator", "replica", "edge/http"]),
     (
         "shared",
         &[

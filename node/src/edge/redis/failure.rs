@@ -78,6 +78,7 @@ impl From<SettingsError> for Answer {
         Self::Error(match error {
             SettingsError::Restore(why) => format!("LOADING {why}"),
             SettingsError::Refused(_)
+            | SettingsError::HasKeys { .. }
             | SettingsError::Illegal { .. }
             | SettingsError::Internal(_) => {
                 format!("ERR the database's bucket cannot be used: {error}")
