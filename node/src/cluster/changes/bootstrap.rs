@@ -11,6 +11,7 @@ use kvasir_core::admin_api::{Answered, DocumentAnswer, InitRequest, Problem};
 use kvasir_core::consensus::FormingOutcome;
 use kvasir_core::gossip::MemberView;
 use kvasir_core::id::{ClusterId, NodeId};
+use kvasir_core::ring::check::MAX_MEMBERS;
 use kvasir_core::ring::check::{MAX_DATACENTERS, MAX_REPLICATION};
 use kvasir_core::ring::first::NewCluster;
 use kvasir_core::ring::{Atomic, Document, Member, Restores, Sealed, TokenSecret, layout, restore};
@@ -122,6 +123,12 @@ impl Changes {
 
     /// The nodes that an init names, by peer address or node id, as gossip knows them.
     fn named(&self, request: &InitRequest) -> Answered<BTreeMap<NodeId, Member>> {
+        if request.nodes.len() > MAX_MEMBERS {
+            return problem(
+                code::BAD_REQUEST,
+                format!("`nodes` lists more than {MAX_MEMBERS} nodes"),
+            );
+        }
         let now = self.0.now_ms();
         let known = self.0.gossip.borrow().members(now);
         let (mut members, mut unheard) = (BTreeMap::new(), Vec::new());

@@ -34,6 +34,7 @@ use crate::edge::http::Answer;
 use crate::edge::http::batch;
 use crate::edge::http::body::{self, Budget, Taken};
 use crate::edge::http::content::Content;
+use crate::edge::http::json::Complexity;
 use crate::edge::http::limits::HttpLimits;
 use crate::edge::http::path::unescape;
 use crate::edge::http::problem::{Code, body_answer};
@@ -42,6 +43,10 @@ use crate::remote::{Known, Remote};
 
 /// Largest body: a cluster document with 64 K partitions has a few MiB.
 const BODY_MAX_BYTES: usize = 16 << 20;
+/// Most JSON values and objects of a body. The largest cluster document has fewer.
+const DOCUMENT_MAX: Complexity = Complexity { values: 1_500_000, objects: 400_000 };
+/// The same for other bodies, of which the largest names 64 K partitions.
+const REQUEST_MAX: Complexity = Complexity { values: 200_000, objects: 66_000 };
 /// Longest that a change of the document is waited for.
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -167,7 +172,7 @@ impl<B: AdminBackend> Admin<B> {
             }
             (_, routes::OPERATIONS) => {
                 let dry_run = flag("dryRun")?;
-                let request: OperationRequest = self.read(body, &head.headers).await?;
+                let request: OperationRequest = self.read(body, &head.headers, REQUEST_MAX).await?;
                 self.operate(request, dry_run).await
             }
             (_, routes::UI | routes::UI_REDIRECT | routes::UI_FILE) => {
@@ -213,11 +218,11 @@ impl<B: AdminBackend> Admin<B> {
                 Ok(json(&answer))
             }
             ("PUT", routes::DOCUMENT) => {
-                let put = self.read(body, &head.headers).await?;
+                let put = self.read(body, &head.headers, DOCUMENT_MAX).await?;
                 Ok(json(&patient(backend.put_document(put)).await?))
             }
             (_, routes::INIT) => {
-                let request = self.read(body, &head.headers).await?;
+                let request = self.read(body, &head.headers, REQUEST_MAX).await?;
                 Ok(json(&patient(backend.init(request)).await?))
             }
             ("GET", routes::OPERATION) => {
@@ -226,7 +231,8 @@ impl<B: AdminBackend> Admin<B> {
             }
             ("GET", routes::REPAIR) => Ok(json(&backend.repair_status())),
             ("POST", routes::REPAIR) => {
-                let status = backend.post_repair(self.read(body, &head.headers).await?)?;
+                let status =
+                    backend.post_repair(self.read(body, &head.headers, REQUEST_MAX).await?)?;
                 let mut answer = json(&status);
                 *answer.status_mut() = StatusCode::ACCEPTED;
                 Ok(answer)
@@ -287,7 +293,7 @@ impl<B: AdminBackend> Admin<B> {
     }
 
     /// Reads a JSON body.
-    async fn read<T, R>(&self, body: R, headers: &HeaderMap) -> Answered<T>
+    async fn read<T, R>(&self, body: R, headers: &HeaderMap, most: Complexity) -> Answered<T>
     where
         T: DeserializeOwned,
         R: Body<Data = Bytes>,
@@ -295,6 +301,13 @@ impl<B: AdminBackend> Admin<B> {
     {
         let (bytes, _taken) =
             read_body(body, headers, (&self.limits, BODY_MAX_BYTES), &self.budget).await?;
+        let found = Complexity::of(&bytes);
+        if found.values > most.values || found.objects > most.objects {
+            let Complexity { values, objects } = most;
+            let detail =
+                format!("the body has more than {values} JSON values or {objects} objects");
+            return Err(Box::new(Problem::new(code::BODY_TOO_LARGE, detail)));
+        }
         serde_json::from_slice(&bytes).map_err(|error| {
             Box::new(Problem::new(
                 code::MALFORMED_BODY,
