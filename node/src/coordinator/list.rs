@@ -20,6 +20,7 @@
 //! asked. A listener works on 16 lists at a time.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -39,8 +40,14 @@ use crate::replica::View;
 
 /// Bytes of values after which a page ends.
 const PAGE_BYTES: usize = 4 << 20;
+/// Bytes of names and metadata after which a page ends. A hash has metadata for each field.
+const METADATA_BYTES: usize = 8 << 20;
+/// What a sibling, a counter or a row of a context takes in memory, about.
+const ENTRY_BYTES: usize = 128;
 /// Partitions that are looked at at once where they hold little.
 const AHEAD_MAX: usize = 8;
+/// How long a page is worked on before other clients get their turn.
+const TURN: Duration = Duration::from_millis(2);
 /// Keys whose values are read one by one at once, where what the owners sent lacks something.
 const READS: usize = 16;
 
@@ -55,7 +62,13 @@ pub async fn list(worker: &Worker, request: &ListRequest) -> Result<ListPage, Re
     let mut gathering = Gathering::new(worker, request, &view, from)?;
     let half = request.deadline.saturating_duration_since(Instant::now()) / 2;
     let enough = Instant::now() + request.page_time.map_or(half, |time| time.min(half));
+    let mut turn_began = Instant::now();
     while let Some(at) = gathering.at.clone() {
+        // A round that finds everything in this node's memory never waits.
+        if turn_began.elapsed() >= TURN {
+            tokio::task::yield_now().await;
+            turn_began = Instant::now();
+        }
         if gathering.is_full() || (gathering.moved && Instant::now() >= enough) {
             break;
         }
@@ -107,6 +120,7 @@ struct Gathering<'a> {
     ahead: usize,
     keys: Vec<ListedKey>,
     bytes: usize,
+    metadata_bytes: usize,
     agreed: u32,
     replicas: u32,
     standins: u32,
@@ -136,6 +150,7 @@ impl<'a> Gathering<'a> {
             ahead: 1,
             keys: Vec::new(),
             bytes: 0,
+            metadata_bytes: 0,
             agreed: replicas,
             replicas,
             standins: 0,
@@ -145,7 +160,9 @@ impl<'a> Gathering<'a> {
     }
 
     fn is_full(&self) -> bool {
-        self.keys.len() >= self.request.limit || self.bytes >= PAGE_BYTES
+        self.keys.len() >= self.request.limit
+            || self.bytes >= PAGE_BYTES
+            || self.metadata_bytes >= METADATA_BYTES
     }
 
     /// Looks at the next partitions, and takes what they hold in their order.
@@ -248,6 +265,7 @@ impl<'a> Gathering<'a> {
         // It may be gone since the page was seen.
         if count > 0 {
             self.bytes += if self.request.values { bytes as usize } else { 0 };
+            self.metadata_bytes += metadata_bytes(&listed);
             self.keys.push(listed);
         }
     }
@@ -268,6 +286,15 @@ impl<'a> Gathering<'a> {
             now_ms: self.now_ms,
         }
     }
+}
+
+/// What a key adds to a page besides the values that it shows.
+fn metadata_bytes(listed: &ListedKey) -> usize {
+    let set = listed.set.as_ref().unwrap_or(listed.shape.marks());
+    let rows = set.context().vector().len() + set.context().runs().len();
+    let fields = set.counts().runs().map(|run| run.of.field.as_ref().map_or(0, Bytes::len));
+    let counters: usize = fields.map(|name| name + ENTRY_BYTES).sum();
+    listed.bucket.len() + listed.key.len() + counters + (rows + set.siblings().len()) * ENTRY_BYTES
 }
 
 /// How much of a part of the ring lies before a place in it: 0 to 1.

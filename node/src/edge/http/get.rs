@@ -5,6 +5,8 @@
 //! client that takes neither form, so that code which only tests for a status below 400 never
 //! stores a list as if it were the value.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
+
 use bytes::{BufMut, Bytes, BytesMut};
 use hyper::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, HeaderValue, LAST_MODIFIED, VARY,
@@ -239,18 +241,21 @@ fn multipart(groups: &[Group<'_>]) -> Answer {
     several(content_type.unwrap_or(HeaderValue::from_static(OCTETS)), body.freeze())
 }
 
-/// A boundary that no value contains: derived from the tags, counted up where a value holds it.
+/// A boundary that no value contains: derived from the tags, and from the values where one holds that.
 fn boundary(groups: &[Group<'_>]) -> String {
     let tags: String = groups.iter().take(2).map(|group| group.vtag().to_string()).collect();
     let mut number = 0u64;
     loop {
         let boundary = format!("kvasir-{tags}-{number}");
-        let needle = boundary.as_bytes();
-        let inside =
-            |group: &Group<'_>| parts(group).0.windows(needle.len()).any(|window| window == needle);
+        let inside = |group: &Group<'_>| {
+            memchr::memmem::find(&parts(group).0, boundary.as_bytes()).is_some()
+        };
         if !groups.iter().any(inside) {
             return boundary;
         }
-        number += 1;
+        // Counting up would search all values again for each number that one of them lists.
+        let mut hasher = DefaultHasher::new();
+        groups.iter().for_each(|group| (number, parts(group).0).hash(&mut hasher));
+        number = hasher.finish();
     }
 }
