@@ -2,13 +2,13 @@
 
 use mlua::{Lua, Table, Value};
 
-use crate::meter::Meter;
+use crate::meter::{Aborted, JSON_VALUE_BYTES, Meter};
 use crate::number;
 
 /// How deep arrays and objects may nest. Both directions recurse.
 const DEPTH_MAX: usize = 128;
-/// Bytes of text that cost one step, since each is looked at.
-const BYTES_PER_STEP: usize = 32;
+/// What an escape sequence counts besides its text.
+const ESCAPE_BYTES: usize = 8;
 
 /// Why there is no result.
 pub(crate) enum Failure {
@@ -31,7 +31,7 @@ pub(crate) fn encode(lua: &Lua, meter: &Meter, value: &Value) -> Result<Value, F
 }
 
 pub(crate) fn decode(lua: &Lua, meter: &Meter, text: &[u8]) -> Result<Value, Failure> {
-    meter.charge((text.len() / BYTES_PER_STEP) as u64)?;
+    meter.charge_json(text.len())?;
     let mut decoder = Decoder { lua, meter, text, at: 0 };
     let value = decoder.value(0)?;
     if decoder.peek().is_some() { Err(decoder.expected("the end")) } else { Ok(value) }
@@ -41,6 +41,10 @@ fn unfit(kind: &str, why: &str) -> Failure {
     Failure::Invalid(format!("Cannot serialise {kind}: {why}"))
 }
 
+fn needs_escape(byte: u8) -> bool {
+    matches!(byte, 0..32 | 127 | b'"' | b'\\' | b'/')
+}
+
 struct Encoder<'a> {
     meter: &'a Meter,
     text: Vec<u8>,
@@ -48,7 +52,7 @@ struct Encoder<'a> {
 
 impl Encoder<'_> {
     fn value(&mut self, value: &Value, depth: usize) -> Result<(), Failure> {
-        self.meter.charge_value(0)?;
+        self.meter.charge_json(JSON_VALUE_BYTES)?;
         match (value, number::of(value)) {
             (_, Some(number)) => self.number(number)?,
             (Value::Nil | Value::LightUserData(_), _) => self.text.extend(b"null"),
@@ -65,8 +69,9 @@ impl Encoder<'_> {
         if !number.is_finite() {
             return Err(unfit("number", "must not be NaN or Inf"));
         }
-        self.text.extend(number::rounded(number).as_bytes());
-        Ok(())
+        let digits = number::rounded(number);
+        self.text.extend(digits.as_bytes());
+        Ok(self.meter.charge_json(digits.len())?)
     }
 
     fn string(&mut self, text: &[u8]) -> mlua::Result<()> {
@@ -74,7 +79,11 @@ impl Encoder<'_> {
         // In pieces, since escaping can make a text six times as long.
         for piece in text.chunks(4096) {
             let before = self.text.len();
-            for &byte in piece {
+            let mut rest = piece;
+            while let Some(at) = rest.iter().position(|&byte| needs_escape(byte)) {
+                let byte = rest[at];
+                self.text.extend_from_slice(&rest[..at]);
+                rest = &rest[at + 1..];
                 match byte {
                     b'"' | b'\\' | b'/' => self.text.extend([b'\\', byte]),
                     8 => self.text.extend(b"\\b"),
@@ -82,11 +91,21 @@ impl Encoder<'_> {
                     b'\n' => self.text.extend(b"\\n"),
                     12 => self.text.extend(b"\\f"),
                     b'\r' => self.text.extend(b"\\r"),
-                    0..32 | 127 => self.text.extend(format!("\\u{byte:04x}").as_bytes()),
-                    _ => self.text.push(byte),
+                    _ => {
+                        let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
+                        self.text.extend([
+                            b'\\',
+                            b'u',
+                            b'0',
+                            b'0',
+                            digit(byte >> 4),
+                            digit(byte & 15),
+                        ]);
+                    }
                 }
             }
-            self.meter.charge(((self.text.len() - before) / BYTES_PER_STEP) as u64)?;
+            self.text.extend_from_slice(rest);
+            self.meter.charge_json(self.text.len() - before)?;
         }
         self.text.push(b'"');
         Ok(())
@@ -94,7 +113,7 @@ impl Encoder<'_> {
 
     fn table(&mut self, table: &Table, depth: usize) -> Result<(), Failure> {
         if depth > DEPTH_MAX {
-            return Err(Failure::Invalid(format!("Cannot serialise, excessive nesting ({depth})")));
+            return Err(self.meter.abort(Aborted::Nesting(DEPTH_MAX)).into());
         }
         if let Some(length) = self.array_length(table)? {
             for index in 1..=length {
@@ -110,6 +129,7 @@ impl Encoder<'_> {
             if index > 0 {
                 self.text.push(b',');
             }
+            self.meter.charge_json(JSON_VALUE_BYTES)?;
             match (&key, number::of(&key)) {
                 (Value::String(key), _) => self.string(&key.as_bytes())?,
                 (_, Some(key)) => self.string(number::rounded(key).as_bytes())?,
@@ -126,10 +146,13 @@ impl Encoder<'_> {
     fn array_length(&self, table: &Table) -> Result<Option<i64>, Failure> {
         let (mut highest, mut count) = (0, 0);
         for entry in table.pairs::<Value, Value>() {
-            self.meter.charge_value(0)?;
             let (Value::Integer(index @ 1..), _) = entry? else { return Ok(None) };
             highest = highest.max(index);
             count += 1;
+            // The values are charged when they are written, but a sparse array fails before that.
+            if count % 256 == 0 {
+                self.meter.charge(1)?;
+            }
         }
         if highest > 10 && highest > 2 * count {
             return Err(unfit("table", "excessively sparse array"));
@@ -174,13 +197,11 @@ impl Decoder<'_> {
     }
 
     fn value(&mut self, depth: usize) -> Result<Value, Failure> {
-        self.meter.charge(4)?;
+        self.meter.charge_json(JSON_VALUE_BYTES)?;
         match self.peek() {
-            Some(b'{' | b'[') if depth == DEPTH_MAX => Err(Failure::Invalid(format!(
-                "Found too many nested data structures ({}) at character {}",
-                depth + 1,
-                self.at + 1
-            ))),
+            Some(b'{' | b'[') if depth == DEPTH_MAX => {
+                Err(self.meter.abort(Aborted::Nesting(DEPTH_MAX)).into())
+            }
             Some(b'{') => self.table(b'}', depth + 1),
             Some(b'[') => self.table(b']', depth + 1),
             Some(b'"') => self.string(),
@@ -238,7 +259,7 @@ impl Decoder<'_> {
             match rest.get(plain) {
                 Some(b'"') => break,
                 Some(_) => {
-                    self.meter.charge(1)?;
+                    self.meter.charge_json(ESCAPE_BYTES)?;
                     let escaped = self.escape().ok_or_else(|| self.expected("an escape code"))?;
                     string.extend(escaped.encode_utf8(&mut [0; 4]).as_bytes());
                 }

@@ -16,6 +16,7 @@ mod reply;
 pub use compile::SOURCE_MAX_BYTES;
 pub use digest::sha1_hex;
 pub use engine::Engine;
+pub use library::REDIS_VERSION;
 pub use meter::Aborted;
 pub use reply::Reply;
 

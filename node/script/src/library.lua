@@ -146,7 +146,7 @@ end
 local function bounded(inner)
   return function(subject, pattern, ...)
     if size(subject) * size(pattern) > MATCH_MAX then
-      charge(math.huge)
+      native.pattern_too_long()
     end
     return inner(subject, pattern, ...)
   end
@@ -154,6 +154,22 @@ end
 
 for name, inner in pick(string, "gmatch gsub match") do
   env.string[name] = bounded(inner)
+end
+
+env.string.gfind = env.string.gmatch
+
+local gsub = env.string.gsub
+
+local function unescape(character)
+  return if find(character, "[%d%%]") then nil else character
+end
+
+-- In a replacement, Lua 5.1 takes % before any other character than a digit for that character.
+function env.string.gsub(subject, pattern, replacement, ...)
+  if type(replacement) == "string" and find(replacement, "%%[^%d]") then
+    replacement = string.gsub(replacement, "%%(.)", unescape)
+  end
+  return gsub(subject, pattern, replacement, ...)
 end
 
 local find_pattern = bounded(find)
@@ -180,6 +196,10 @@ end
 
 local redis = { LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3 }
 env.redis = redis
+
+local major, minor, patch = string.match(native.redis_version, "(%d+)%.(%d+)%.(%d+)")
+redis.REDIS_VERSION = native.redis_version
+redis.REDIS_VERSION_NUM = major * 65536 + minor * 256 + patch
 
 function redis.call(...)
   local reply, failed = host(...)
@@ -229,6 +249,23 @@ function redis.log() end
 function redis.replicate_commands()
   return true
 end
+
+redis.REPL_NONE, redis.REPL_AOF, redis.REPL_ALL = 0, 1, 3
+redis.REPL_REPLICA, redis.REPL_SLAVE = 2, 2
+
+-- Every write is replicated, whatever a script asks for.
+function redis.set_repl(flags)
+  if not table.find({ 0, 1, 2, 3 }, flags or false) then
+    error({ err = "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE." })
+  end
+end
+
+-- As in Redis outside a debugging session.
+function redis.breakpoint()
+  return false
+end
+
+function redis.debug() end
 
 function redis.setresp(version)
   if tonumber(version) ~= 2 then

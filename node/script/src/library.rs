@@ -9,6 +9,9 @@ use crate::digest::sha1_hex;
 use crate::json::{self, Failure};
 use crate::meter::{Aborted, Meter};
 
+/// The version of Redis that scripts and clients are told.
+pub const REDIS_VERSION: &str = "7.2.4";
+
 /// The read-only globals of every script, and the function that runs a script in them.
 pub(crate) fn load(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<(Table, Function)> {
     // No script can reach the original globals, so Luau may resolve what the library uses of them once.
@@ -23,6 +26,7 @@ pub(crate) fn load(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<(Table, Functio
 fn native(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
     let native = lua.create_table()?;
     native.set("null", Value::NULL)?;
+    native.set("redis_version", REDIS_VERSION)?;
 
     let own = meter.clone();
     let charge = move |_: &Lua, steps: f64| own.charge(steps as u64);
@@ -31,6 +35,10 @@ fn native(lua: &Lua, meter: &Rc<Meter>) -> mlua::Result<Table> {
     let own = meter.clone();
     let out_of_memory = move |_: &Lua, ()| Err::<(), _>(own.abort(Aborted::Memory));
     native.set("out_of_memory", lua.create_function(out_of_memory)?)?;
+
+    let own = meter.clone();
+    let pattern_too_long = move |_: &Lua, ()| Err::<(), _>(own.abort(Aborted::Pattern));
+    native.set("pattern_too_long", lua.create_function(pattern_too_long)?)?;
 
     let own = meter.clone();
     let sha1hex = move |_: &Lua, text: LuaString| {

@@ -14,6 +14,16 @@ const STEPS: u64 = 250_000;
 const BYTES_PER_STEP: usize = 256;
 /// Processor time of a run: several times what [`STEPS`] ordinary steps take.
 const PROCESSOR_TIME: Duration = Duration::from_millis(50);
+/// The JSON that a run may decode and encode, in bytes. It has a budget of its own, so that users
+/// can tell from a document whether a script can edit it.
+const JSON_BYTES: usize = 16 << 20;
+/// What a JSON value or key counts besides its text.
+pub(crate) const JSON_VALUE_BYTES: usize = 64;
+/// The processor time that a run gains by using all of [`JSON_BYTES`]. An unoptimized build gets
+/// more, so that tests meet the same limit as users.
+const JSON_TIME: Duration = Duration::from_millis(if cfg!(unoptimized) { 3_000 } else { 30 });
+/// The clock is read after so many bytes of JSON; reading it for each value would be a fifth of the work.
+const JSON_READING_BYTES: usize = 1024;
 /// Processor time takes a system call to read, so it is read at this interval, and never in a short run.
 const READING_INTERVAL: Duration = Duration::from_millis(1);
 /// Memory of a run, beyond its keys and arguments.
@@ -32,6 +42,21 @@ pub enum Aborted {
         "ERR the script exceeded its memory limit of 16 MiB and nothing was written; handle less data in one script"
     )]
     Memory,
+    /// It decoded and encoded too much JSON.
+    #[error(
+        "ERR the script exceeded its JSON limit of 16 MiB, in which each value and key counts 64 bytes more, and nothing was written; keep the document in the fields of a hash"
+    )]
+    Json,
+    /// Its reply, or JSON, was nested deeper than this.
+    #[error(
+        "ERR the script exceeded its nesting limit of {0} levels and nothing was written; check for a table that contains itself"
+    )]
+    Nesting(usize),
+    /// It matched too long a pattern against too long a string.
+    #[error(
+        "ERR the script exceeded its pattern limit (length of the subject times length of the pattern, at most 2^25) and nothing was written; match a shorter string"
+    )]
+    Pattern,
     /// The caller refused one of its commands, with this error line.
     #[error("{0}")]
     Host(String),
@@ -41,6 +66,8 @@ pub enum Aborted {
 #[derive(Default)]
 pub(crate) struct Meter {
     steps: Cell<u64>,
+    /// Used so far.
+    json_bytes: Cell<usize>,
     /// The most that one command, reply or JSON text may hold.
     message_bytes: Cell<usize>,
     next_reading: Cell<Option<Instant>>,
@@ -52,6 +79,7 @@ impl Meter {
     /// Begins a run whose keys and arguments hold `input_bytes`.
     pub(crate) fn start(&self, input_bytes: usize) {
         self.steps.set(STEPS);
+        self.json_bytes.set(0);
         self.message_bytes.set(MEMORY_BYTES + input_bytes);
         self.next_reading.set(Some(Instant::now() + READING_INTERVAL));
         self.first_reading.set(None);
@@ -85,6 +113,21 @@ impl Meter {
         self.charge(2 + (bytes / BYTES_PER_STEP) as u64)
     }
 
+    /// Charges for `bytes` of JSON.
+    pub(crate) fn charge_json(&self, bytes: usize) -> mlua::Result<()> {
+        let before = self.json_bytes.get();
+        let used = before + bytes;
+        if used > JSON_BYTES {
+            return Err(self.abort(Aborted::Json));
+        }
+        self.json_bytes.set(used);
+        if used / JSON_READING_BYTES == before / JSON_READING_BYTES {
+            Ok(())
+        } else {
+            self.charge(0)
+        }
+    }
+
     /// Stops the run if a message that is built outside Lua, whose limit does not see it, would hold `bytes`.
     pub(crate) fn fit(&self, bytes: usize) -> mlua::Result<()> {
         if bytes > self.message_bytes.get() { Err(self.abort(Aborted::Memory)) } else { Ok(()) }
@@ -99,6 +142,7 @@ impl Meter {
         let used = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
         let first = self.first_reading.get().unwrap_or(used);
         self.first_reading.set(Some(first));
-        used.saturating_sub(first) > PROCESSOR_TIME
+        let for_json = JSON_TIME.mul_f64(self.json_bytes.get() as f64 / JSON_BYTES as f64);
+        used.saturating_sub(first) > PROCESSOR_TIME + for_json
     }
 }

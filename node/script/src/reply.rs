@@ -1,16 +1,17 @@
-//! Replies and commands, and how they cross between Lua and RESP2.
+//! Replies and commands, and how they cross between Lua and RESP.
 
 use bytes::Bytes;
 use mlua::{Lua, MultiValue, Table, Value};
 use serde::{Deserialize, Serialize};
 
-use crate::meter::Meter;
+use crate::meter::{Aborted, Meter};
 use crate::number;
 
 /// How deep the arrays of a script's reply may nest. Whoever encodes or drops a reply recurses as deep.
 const DEPTH_MAX: usize = 64;
 
-/// A reply in RESP2, of a command to a script or of a script to its client.
+/// A reply of a command to a script, or of a script to its client. The order of variants is the
+/// format between nodes; those of 0.7 know only the types of RESP2.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// No value: `false` in Lua.
@@ -25,6 +26,41 @@ pub enum Reply {
     Error(String),
     /// A list of replies.
     Array(Vec<Reply>),
+    /// RESP3: names with values.
+    Map(Vec<(Reply, Reply)>),
+    /// RESP3: distinct replies in no order.
+    Set(Vec<Reply>),
+    /// RESP3: a floating-point number, as text.
+    Double(String),
+}
+
+impl Reply {
+    /// Whether it uses only the types of RESP2.
+    pub fn is_resp2(&self) -> bool {
+        match self {
+            Self::Array(items) => items.iter().all(Self::is_resp2),
+            Self::Map(_) | Self::Set(_) | Self::Double(_) => false,
+            _ => true,
+        }
+    }
+
+    /// What a client of RESP2 gets for it.
+    #[must_use]
+    pub fn to_resp2(&self) -> Self {
+        match self {
+            Self::Array(items) | Self::Set(items) => {
+                Self::Array(items.iter().map(Self::to_resp2).collect())
+            }
+            Self::Map(pairs) => Self::Array(
+                pairs
+                    .iter()
+                    .flat_map(|(name, value)| [name.to_resp2(), value.to_resp2()])
+                    .collect(),
+            ),
+            Self::Double(text) => Self::Bulk(text.clone().into()),
+            other => other.clone(),
+        }
+    }
 }
 
 /// What a script sees of the reply to a command.
@@ -43,6 +79,7 @@ pub(crate) fn to_lua(lua: &Lua, meter: &Meter, reply: Reply) -> mlua::Result<Val
             }
             Value::Table(table)
         }
+        Reply::Map(_) | Reply::Set(_) | Reply::Double(_) => to_lua(lua, meter, reply.to_resp2())?,
     })
 }
 
@@ -68,9 +105,7 @@ pub(crate) fn command(
 
 /// The reply for what a script returned. No metamethod runs.
 pub(crate) fn from_lua(meter: &Meter, value: Value) -> mlua::Result<Reply> {
-    let mut message = Message::new(meter);
-    let reply = message.reply(value, 0)?;
-    Ok(if message.too_deep { Reply::Error("ERR reached lua stack limit".into()) } else { reply })
+    Message::new(meter).reply(value, 0)
 }
 
 /// `text` as a status or error line, which a line break would end early.
@@ -83,12 +118,11 @@ pub(crate) fn line(text: &[u8]) -> String {
 struct Message<'a> {
     meter: &'a Meter,
     bytes: usize,
-    too_deep: bool,
 }
 
 impl<'a> Message<'a> {
     fn new(meter: &'a Meter) -> Self {
-        Message { meter, bytes: 0, too_deep: false }
+        Message { meter, bytes: 0 }
     }
 
     fn copy(&mut self, text: &[u8]) -> mlua::Result<Bytes> {
@@ -103,9 +137,8 @@ impl<'a> Message<'a> {
         Ok(match value {
             Value::Boolean(true) => Reply::Integer(1),
             Value::String(text) => Reply::Bulk(self.copy(&text.as_bytes())?),
-            Value::Table(_) if self.too_deep || depth == DEPTH_MAX => {
-                self.too_deep = true;
-                Reply::Nil
+            Value::Table(_) if depth == DEPTH_MAX => {
+                return Err(self.meter.abort(Aborted::Nesting(DEPTH_MAX)));
             }
             Value::Table(table) => self.table(&table, depth + 1)?,
             other => number::of(&other).map_or(Reply::Nil, |number| Reply::Integer(number as i64)),
@@ -120,21 +153,31 @@ impl<'a> Message<'a> {
         if let Value::String(text) = table.raw_get("ok")? {
             return Ok(Reply::Status(line(&self.copy(&text.as_bytes())?)));
         }
-        // The types of RESP3, as Redis gives them to a client of RESP2.
         if let Some(number) = number::of(&table.raw_get("double")?) {
-            return Ok(Reply::Bulk(number::exact(number).into()));
+            return Ok(Reply::Double(number::exact(number)));
         }
-        let mut items = Vec::new();
-        for (field, with_values) in [("map", true), ("set", false)] {
-            let Value::Table(entries) = table.raw_get(field)? else { continue };
+        if let Value::String(digits) = table.raw_get("big_number")? {
+            return Ok(Reply::Bulk(self.copy(&digits.as_bytes())?));
+        }
+        if let Value::Table(verbatim) = table.raw_get("verbatim_string")?
+            && let Value::String(text) = verbatim.raw_get("string")?
+        {
+            return Ok(Reply::Bulk(self.copy(&text.as_bytes())?));
+        }
+        if let Value::Table(entries) = table.raw_get("map")? {
+            let mut pairs = Vec::new();
             entries.for_each(|key, value| {
-                items.push(self.reply(key, depth)?);
-                if with_values {
-                    items.push(self.reply(value, depth)?);
-                }
+                pairs.push((self.reply(key, depth)?, self.reply(value, depth)?));
                 Ok(())
             })?;
-            return Ok(Reply::Array(items));
+            return Ok(Reply::Map(pairs));
+        }
+        let mut items = Vec::new();
+        if let Value::Table(entries) = table.raw_get("set")? {
+            entries.for_each(|key, _: Value| {
+                self.reply(key, depth).map(|member| items.push(member))
+            })?;
+            return Ok(Reply::Set(items));
         }
         for item in table.sequence_values() {
             items.push(self.reply(item?, depth)?);

@@ -35,6 +35,7 @@ fn show(reply: &Reply) -> String {
         Reply::Array(items) => {
             format!("[{}]", items.iter().map(show).collect::<Vec<_>>().join(" "))
         }
+        resp3 => show(&resp3.to_resp2()),
     }
 }
 
@@ -257,7 +258,6 @@ fn json_is_written_as_by_redis() {
     expect_error("cjson.encode(0/0)", "user_script:1: Cannot serialise number");
     expect_error("cjson.encode(type)", "Cannot serialise function: type not supported");
     expect_error("cjson.encode({[true] = 1})", "table key must be a number or string");
-    expect_error("local t = {} t.t = t cjson.encode(t)", "excessive nesting");
 }
 
 #[test]
@@ -275,7 +275,6 @@ fn json_is_read() {
     {
         expect_error(&format!("cjson.decode([==[{text}]==])"), "Expected ");
     }
-    expect_error("cjson.decode(('['):rep(1e5))", "too many nested data structures");
     expect_error("cjson.decode(nil)", "string expected");
 }
 
@@ -349,11 +348,64 @@ fn endless_scripts_are_stopped() {
             "local function spin() while true do end end return xpcall(spin, spin)",
             "local function f() pcall(f) f() end f()",
             "return ('a'):rep(40):find(('a*'):rep(40) .. 'b')",
-            "return ('a'):rep(1e6):match('[' .. ('b'):rep(1e6) .. 'a]*')",
             "local t = {} for i = 1, 60 do t = {t, t} end return t",
-            "local t = {} for i = 1, 60 do t = {t, t} end return cjson.encode(t)",
         ],
     );
+}
+
+#[test]
+fn nesting_and_pattern_limits_abort_and_cannot_be_caught() {
+    expect_abort(
+        &Aborted::Nesting(128),
+        &["local t = {} t.t = t pcall(cjson.encode, t)", "pcall(cjson.decode, ('['):rep(1e5))"],
+    );
+    expect_abort(&Aborted::Nesting(64), &["local t = {} t[1], t[2] = t, t return t"]);
+    expect_abort(
+        &Aborted::Pattern,
+        &[
+            "return ('a'):rep(1e6):match('[' .. ('b'):rep(1e6) .. 'a]*')",
+            "pcall(string.gsub, ('a'):rep(1e6), ('b'):rep(40), '')",
+        ],
+    );
+    expect(&[("return #cjson.encode(cjson.decode(('['):rep(128) .. (']'):rep(128)))", ":256")]);
+}
+
+#[test]
+fn json_has_a_budget_that_follows_from_the_document() {
+    let edit = |objects: usize| {
+        let object =
+            |id| format!(r#"{{"id":{id},"name":"item {id}","price":1.5,"tags":["a","b"]}}"#);
+        let document = format!("[{}]", Vec::from_iter((0..objects).map(object)).join(","));
+        let source =
+            b"local all = cjson.decode(ARGV[1]) all[1].price = 2 return #cjson.encode(all)";
+        let expected = Ok(Reply::Integer(document.len() as i64 - 2));
+        (Engine::default().run(source, &[], &[document.into()], 0, &mut host), expected)
+    };
+    // Each object has 11 values and keys and about 60 bytes, and counts twice.
+    let (edited, expected) = edit(10_000);
+    assert_eq!(edited, expected);
+    assert_eq!(edit(12_000).0, Err(Aborted::Json));
+    let doubling = "local t = {} for i = 1, 60 do t = {t, t} end return cjson.encode(t)";
+    expect_abort(&Aborted::Json, &[doubling]);
+}
+
+#[test]
+fn resp3_types_are_kept_and_rare_parts_of_the_redis_library_exist() {
+    let (name, half) = (Reply::Bulk("a".into()), Reply::Double("0.5".into()));
+    let map = Reply::Map(vec![(name.clone(), half)]);
+    let reply = run("return {{map = {a = {double = 0.5}}}, {set = {a = true}}}");
+    assert_eq!(reply, Ok(Reply::Array(vec![map, Reply::Set(vec![name])])));
+    expect(&[
+        (
+            "return {{big_number = '12'}, {verbatim_string = {format = 'txt', string = 'a'}}}",
+            "[12 a]",
+        ),
+        ("return {redis.REDIS_VERSION, redis.REDIS_VERSION_NUM}", "[7.2.4 :459268]"),
+        ("redis.set_repl(redis.REPL_ALL) redis.debug('x') return redis.breakpoint()", "nil"),
+        ("for word in string.gfind('one two', '%a+') do return word end", "one"),
+        ("return (('a-b'):gsub('(%a)%-', '%1%-%%-%%%.'))", "a-%-%.b"),
+    ]);
+    expect_error("redis.set_repl(9)", "Invalid replication flags");
 }
 
 #[test]
@@ -432,7 +484,6 @@ fn depth_is_an_error_and_not_a_crash() {
     expect_error("local function f() string.gsub('a', '.', f) end f()", "stack overflow");
     expect_error("local function f() table.sort({1, 2}, f) end f()", "stack overflow");
     expect_error("string.find(('a'):rep(999), ('a?'):rep(999))", "pattern too complex");
-    expect_error("local t = {} t[1], t[2] = t, t return t", "reached lua stack limit");
     expect_error(&format!("return {}", "(".repeat(60_000)), "recursion depth");
     let chains = (0..35).fold("f".to_string(), |inner, _| format!("({inner}){}", "()".repeat(900)));
     expect_error(&format!("local f return {chains}"), "attempt to call a nil value");

@@ -112,16 +112,26 @@ impl Interpreter for Lua {
         now_ms: u64,
         take: &mut dyn FnMut(&Step) -> Told,
     ) -> Result<Bytes, Bytes> {
-        let encode = |reply| {
-            Bytes::from(postcard::to_allocvec(&reply).expect("plain data encodes into a vector"))
-        };
         self.evaluate(script, now_ms, Some((key, take))).map(encode).map_err(encode)
     }
 }
 
+/// A reply with types of RESP3 is written twice, first in RESP2. The client may be connected to a
+/// node of 0.7, which reads only that and ignores the rest.
+fn encode(reply: Reply) -> Bytes {
+    let encoded = match reply.is_resp2() {
+        true => postcard::to_allocvec(&reply),
+        false => postcard::to_allocvec(&(reply.to_resp2(), &reply)),
+    };
+    encoded.expect("plain data encodes into a vector").into()
+}
+
 /// The answer in what the step of a script tells.
 pub fn answer(told: Told) -> Answer {
-    let reply = postcard::from_bytes::<Reply>(&told.value.unwrap_or_default());
+    let encoded = told.value.unwrap_or_default();
+    let reply = postcard::take_from_bytes::<Reply>(&encoded).and_then(|(resp2, rest)| {
+        if rest.is_empty() { Ok(resp2) } else { postcard::from_bytes(rest) }
+    });
     reply.map_or_else(|_| error("UNKNOWN the reply of the script cannot be decoded"), Answer::from)
 }
 
@@ -134,6 +144,11 @@ impl From<Reply> for Answer {
             Reply::Status(text) => Self::Status(text),
             Reply::Error(text) => Self::Error(text),
             Reply::Array(all) => Self::List(all.into_iter().map(Self::from).collect()),
+            Reply::Set(all) => Self::Set(all.into_iter().map(Self::from).collect()),
+            Reply::Map(pairs) => Self::Map(
+                pairs.into_iter().map(|(name, value)| (name.into(), value.into())).collect(),
+            ),
+            Reply::Double(text) => Self::Double(text),
         }
     }
 }
@@ -145,6 +160,7 @@ impl From<Answer> for Reply {
             Answer::Nothing | Answer::NoList => Self::Nil,
             Answer::Number(number) => Self::Integer(number),
             Answer::Bytes(bytes) => Self::Bulk(bytes),
+            Answer::Double(text) => Self::Bulk(text.into()),
             Answer::Word(word) => Self::Status(word.to_string()),
             Answer::Status(text) => Self::Status(text),
             Answer::Error(text) => Self::Error(text),
@@ -154,6 +170,27 @@ impl From<Answer> for Reply {
             Answer::Map(pairs) | Answer::Pairs(pairs) => Self::Array(
                 pairs.into_iter().flat_map(|(name, value)| [name.into(), value.into()]).collect(),
             ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+
+    use super::*;
+
+    #[test]
+    fn a_script_reply_has_its_resp3_types_and_an_older_node_reads_its_resp2_form() {
+        let reply = Reply::Map(vec![(Reply::Set(Vec::new()), Reply::Double("1.5".into()))]);
+        let encoded = encode(reply.clone());
+        assert_eq!(postcard::from_bytes::<Reply>(&encoded), Ok(reply.to_resp2()));
+        for (resp3, expected) in
+            [(true, "%1\r\n~0\r\n,1.5\r\n"), (false, "*2\r\n*0\r\n$3\r\n1.5\r\n")]
+        {
+            let mut out = BytesMut::new();
+            answer(Told { value: Some(encoded.clone()), ..Told::default() }).write(&mut out, resp3);
+            assert_eq!(out, expected);
         }
     }
 }
