@@ -267,6 +267,8 @@ pub enum Answer {
     Error(String),
     /// A whole number.
     Number(i64),
+    /// A floating-point number from a script, as text; a byte string before RESP3.
+    Double(String),
     /// A byte string.
     Bytes(Bytes),
     /// There is nothing.
@@ -328,6 +330,8 @@ impl Answer {
             Self::Status(text) => put_line(out, "+", &text.replace(['\r', '\n'], " ")),
             Self::Error(what) => put_line(out, "-", &what.replace(['\r', '\n'], " ")),
             Self::Number(number) => put_number(out, b':', *number),
+            Self::Double(text) if resp3 => put_line(out, ",", text),
+            Self::Double(text) => put_line(out, &format!("${}\r\n", text.len()), text),
             Self::Bytes(bytes) => {
                 mark(b'$', bytes.len());
                 sink.value(bytes);

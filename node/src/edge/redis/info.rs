@@ -14,7 +14,7 @@ use crate::edge::stats::{Operation, OperationStats, Protocol};
 use crate::glob::Matcher;
 
 /// The version of Redis whose answers are given; clients choose by it what they send.
-pub const REDIS_VERSION: &str = "7.2.4";
+pub const REDIS_VERSION: &str = kvasir_script::REDIS_VERSION;
 
 /// What stays the same while the node runs.
 #[derive(Debug, Clone)]
