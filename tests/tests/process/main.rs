@@ -6,6 +6,7 @@ mod access;
 mod backup;
 mod conflicts;
 mod connections;
+mod costly_http;
 mod costly_requests;
 mod datacenters;
 mod documents;

@@ -8,6 +8,8 @@ mod atomic;
 mod backup;
 mod backup_sequences;
 mod batching;
+mod beyond_limits;
+mod bucket_modes;
 mod buckets;
 mod chaos;
 mod clear;

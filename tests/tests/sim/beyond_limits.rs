@@ -1,0 +1,296 @@
+//! Keys that merges have grown past the limits for clients can be read, backed up and restored,
+//! and clients are still held to those limits.
+
+use std::time::Duration;
+
+use clap::Parser;
+use hyper::Method;
+use kvasir::planted::Planted;
+use kvasir_cli::backup::report::Report;
+use kvasir_cli::backup::{BackupWord, create, restore};
+use kvasir_core::version::collection::MEDIA_TYPE;
+use kvasir_tests::load::http::{Answer, Ask};
+use kvasir_tests::sim::run;
+use serde_json::{Value, json};
+
+use crate::backup::Way;
+use crate::database::{Database, wait};
+
+const PATIENCE: Duration = Duration::from_secs(120);
+const CONTEXT: &str = "x-kvasir-context";
+const VIEWS: &str = "/v1/kv/redis-0/views";
+
+#[derive(Parser)]
+struct CommandLine {
+    #[command(subcommand)]
+    word: BackupWord,
+}
+
+async fn cluster(seed: u64, nodes: usize, sets: &[&str]) -> Database {
+    Database::new(seed, (nodes, nodes), sets, Planted::default()).await
+}
+
+async fn send(
+    db: &Database,
+    host: usize,
+    (method, path): (Method, &str),
+    headers: &[(&'static str, &str)],
+    body: &str,
+) -> Answer {
+    let headers = headers.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
+    let ask = Ask { headers, body: body.to_owned().into(), ..Ask::new(method, path) };
+    db.client(PATIENCE).ask(&db.servers()[host], ask).await.expect("a response")
+}
+
+fn refusal(answer: &Answer) -> (u16, String) {
+    let body: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+    (answer.status, body["code"].as_str().unwrap_or_default().to_owned())
+}
+
+/// The context of a response, which must fit into the header buffer of any proxy.
+fn context(answer: &Answer) -> &str {
+    let context = answer.header(CONTEXT).unwrap_or_else(|| panic!("{:.300}", answer.text()));
+    assert!(context.len() <= 2_048, "the context has {} bytes", context.len());
+    context
+}
+
+/// Gives `views` a context of 3,600 rows, which is more than 64 KiB as a token.
+async fn count_views(db: &Database) {
+    for host in 0..3 {
+        db.each(host, 1_200, "HINCRBY views p# 1").await;
+    }
+}
+
+async fn copy(from: &Database, to: &Database) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let word =
+        |verb| CommandLine::parse_from(["backup", verb, dir.path().to_str().expect("a path")]).word;
+    let (BackupWord::Create(backup), BackupWord::Restore(back)) = (word("create"), word("restore"))
+    else {
+        unreachable!()
+    };
+    let place = backup.place.open(true, PATIENCE).await.expect("a directory");
+    let (source, target, never) =
+        (Way::to(from).client(), Way::to(to).client(), std::future::pending);
+    create::write(&backup, (&source, &place), never(), &mut Report::default())
+        .await
+        .expect("a backup");
+    restore::bring_back(&back, (&target, &place), never(), &mut Report::default())
+        .await
+        .expect("a restore");
+    wait(3).await;
+}
+
+/// The values of a key, in order.
+async fn values(db: &Database, path: &str) -> Vec<String> {
+    let answer = db.http(0, Method::GET, &format!("{path}?r=all"), "").await;
+    if answer.status == 200 {
+        return vec![answer.text()];
+    }
+    assert_eq!(answer.status, 300, "{path}: {}", answer.text());
+    let siblings: Vec<Value> = serde_json::from_slice(&answer.body).expect("JSON");
+    let mut values = Vec::from_iter(siblings.iter().map(|one| one["value_b64"].to_string()));
+    values.sort();
+    values
+}
+
+#[test]
+fn a_long_context_is_abbreviated_for_reads_writes_and_watches() {
+    run(async {
+        let db = cluster(1, 3, &[]).await;
+        count_views(&db).await;
+        let read = db.http(0, Method::GET, VIEWS, "").await;
+        let hash: Value = serde_json::from_slice(&read.body).expect("JSON");
+        assert_eq!((read.status, &hash["value"]["p1199"]), (200, &json!("3")));
+        let get = r#"[{"op": "get", "bucket": "redis-0", "key": "views"}]"#;
+        assert_eq!(db.json(1, Method::POST, "/v1/batch", get).await[0]["context"], context(&read));
+
+        let (seen, path) = ([(CONTEXT, context(&read))], format!("{VIEWS}?wait=2s"));
+        assert_eq!(send(&db, 1, (Method::GET, &path), &seen, "").await.status, 304);
+        assert_eq!(db.ask(2, "HINCRBY views p7 1").await, "4");
+        let changed = send(&db, 1, (Method::GET, &path), &seen, "").await;
+        assert!(changed.status == 200 && changed.text().contains(r#""p7":"4""#));
+
+        let put =
+            send(&db, 2, (Method::PUT, VIEWS), &[(CONTEXT, context(&changed))], "short").await;
+        assert_eq!((put.status, db.ask(0, "GET views").await.as_str()), (204, "short"));
+        let read = db.http(1, Method::GET, VIEWS, "").await;
+        let condition = [("if-match", read.header("etag").expect("an ETag"))];
+        let swapped = send(&db, 0, (Method::PUT, VIEWS), &condition, "swapped").await;
+        let stale = send(&db, 0, (Method::PUT, VIEWS), &condition, "late").await;
+        assert_eq!((swapped.status, stale.status), (204, 412));
+        context(&stale);
+        let deleted =
+            send(&db, 1, (Method::DELETE, VIEWS), &[(CONTEXT, context(&swapped))], "").await;
+        let gone = db.http(2, Method::GET, VIEWS, "").await;
+        assert_eq!((deleted.status, gone.status), (204, 404));
+        assert_eq!(
+            send(&db, 0, (Method::GET, &path), &[(CONTEXT, context(&gone))], "").await.status,
+            304
+        );
+
+        assert_eq!(db.ask(0, "SET views again").await, "OK");
+        db.json(0, Method::PUT, "/v1/buckets/redis-0", r#"{"atomic": "all"}"#).await;
+        wait(3).await;
+        assert_eq!(db.pipeline(0, &["FLUSHDB".into(), "EXISTS views".into()]).await, ["OK", "0"]);
+    });
+}
+
+#[test]
+fn a_long_context_does_not_fail_a_listing_of_replicas_that_differ() {
+    run(async {
+        let db = cluster(2, 3, &[]).await;
+        count_views(&db).await;
+        db.split(&[0]);
+        wait(15).await;
+        assert_eq!(db.ask(1, "HSET views late yes").await, "1");
+        db.split(&[2]);
+        let list = "/v1/kv/redis-0?values=true&sloppy=false";
+        // The first page that has a quorum comes before node 0 is repaired.
+        let mut page = db.http(0, Method::GET, list, "").await;
+        for _ in 0..3_000 {
+            if page.status < 500 {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            page = db.http(0, Method::GET, list, "").await;
+        }
+        assert_eq!(page.status, 200, "{}", page.text());
+    });
+}
+
+#[test]
+fn a_restore_takes_what_merges_and_higher_limits_have_made() {
+    run(async {
+        let source = cluster(3, 5, &[]).await;
+        count_views(&source).await;
+        source.split(&[0, 1]);
+        wait(15).await;
+        let (large, member) = ("v".repeat(1_000_000), "m".repeat(1_000));
+        for host in [0, 2] {
+            for (key, count, value) in [("many", 51, ""), ("large", 9, &large[..])] {
+                for number in 0..count {
+                    let (path, value) =
+                        (format!("/v1/kv/carts/{key}"), format!("{host}-{number}{value}"));
+                    assert_eq!(source.http(host, Method::PUT, &path, &value).await.status, 204);
+                }
+            }
+            source.each(host, 900, &format!("SADD merged {host}-#-{member}")).await;
+        }
+        source.heal();
+        wait(60).await;
+        source.each(0, 4, &format!("HSET binary f# {}", "\0".repeat(250_000))).await;
+        source.each(0, 1, &format!("SET page {large}{large}")).await;
+        let keys = [
+            "carts/many",
+            "carts/large",
+            "redis-0/merged",
+            "redis-0/binary",
+            "redis-0/page",
+            "redis-0/views",
+        ];
+        let mut expected = Vec::new();
+        for key in keys {
+            expected.push(values(&source, &format!("/v1/kv/{key}")).await);
+        }
+        assert_eq!((expected[0].len(), expected[1].len()), (102, 18));
+        assert_eq!(source.ask(0, "SCARD merged").await, "1800");
+
+        // With five nodes, some writes are forwarded to an owner.
+        let target = cluster(4, 5, &["http.value_max_bytes=100KiB"]).await;
+        copy(&source, &target).await;
+        for (key, expected) in keys.iter().zip(expected) {
+            assert!(values(&target, &format!("/v1/kv/{key}")).await == expected, "{key} differs");
+        }
+        let more = target.http(0, Method::PUT, "/v1/kv/carts/many", "one more").await;
+        assert_eq!(refusal(&more), (409, "too_many_siblings".into()));
+    });
+}
+
+#[test]
+fn a_restore_lock_exempts_only_its_holder_and_only_its_buckets() {
+    run(async {
+        let db = cluster(5, 3, &["http.value_max_bytes=1KiB"]).await;
+        let epoch = db.json(0, Method::GET, "/v1/buckets", "").await["epoch"].as_u64();
+        let id = (epoch.expect("an epoch") + 1).to_string();
+        let lock = json!({"buckets": ["locked"], "source": {"backup": "b"}}).to_string();
+        assert_eq!(db.http(0, Method::PUT, &format!("/v1/restores/{id}"), &lock).await.status, 204);
+        let (value, holder) = ("v".repeat(2_000), [("x-kvasir-restore", id.as_str())]);
+        for (bucket, headers, status) in [
+            ("locked", &holder[..], 204),
+            ("locked", &[], 503),
+            ("locked", &[("x-kvasir-restore", "1")], 409),
+            ("other", &holder, 413),
+        ] {
+            let put =
+                send(&db, 0, (Method::PUT, &format!("/v1/kv/{bucket}/k")), headers, &value).await;
+            let item = json!([{"op": "put", "bucket": bucket, "key": "k", "value": value}]);
+            let batch = send(&db, 0, (Method::POST, "/v1/batch"), headers, &item.to_string()).await;
+            let stored = batch.text().contains(r#""status":204"#);
+            assert_eq!((put.status, stored), (status, status == 204), "{bucket} {headers:?}");
+        }
+        for number in 0..=100 {
+            let put =
+                send(&db, 0, (Method::PUT, "/v1/kv/other/k"), &holder, &number.to_string()).await;
+            assert_eq!(put.status, if number < 100 { 204 } else { 409 });
+        }
+    });
+}
+
+#[test]
+fn a_hash_over_http_is_limited_by_its_size_and_not_by_its_json() {
+    run(async {
+        let db = cluster(6, 3, &["http.value_max_bytes=512KiB"]).await;
+        let hash = |fields: usize, value: String| {
+            let fields =
+                serde_json::Map::from_iter((0..fields).map(|n| (format!("f{n}"), json!(value))));
+            json!({"type": "hash", "value": fields}).to_string()
+        };
+        let empty_members = json!({"type": "set", "value": vec![""; 1_000_000]}).to_string();
+        for (body, status) in [
+            (hash(4, "\0".repeat(250_000)), 204),
+            (hash(5, "v".repeat(250_000)), 413),
+            (hash(1, "v".repeat(600_000)), 413),
+            (empty_members, 413),
+        ] {
+            let path = (Method::PUT, "/v1/kv/redis-0/h");
+            let put = send(&db, 0, path, &[("content-type", MEDIA_TYPE)], &body).await;
+            let item = json!([{"op": "put", "bucket": "redis-0", "key": "h", "value": body, "content_type": MEDIA_TYPE}]);
+            let batch = db.json(1, Method::POST, "/v1/batch", &item.to_string()).await;
+            assert_eq!((put.status, &batch[0]["status"]), (status, &json!(status)), "{body:.60}");
+            assert_eq!(db.ask(2, "HLEN h").await, "4");
+        }
+    });
+}
+
+#[test]
+fn a_page_of_a_listing_is_bounded_by_names_and_metadata_too() {
+    run(async {
+        let db = cluster(7, 3, &[]).await;
+        let members = Vec::from_iter((0..10_000).map(|member| member.to_string())).join(" ");
+        db.each(0, 12, &format!("SADD set# {members}")).await;
+        let (mut path, mut pages) = ("/v1/kv/redis-0".to_owned(), Vec::new());
+        loop {
+            let page = db.json(0, Method::GET, &path, "").await;
+            pages.push(page["keys"].as_array().expect("keys").len());
+            let Some(next) = page["next"].as_str() else { break };
+            path = format!("/v1/kv/redis-0?cursor={next}");
+        }
+        assert_eq!(pages, [7, 5]);
+        assert_eq!(db.ask(1, "DBSIZE").await, "12");
+        assert_eq!(db.ask(1, "KEYS *").await.split(' ').count(), 12);
+    });
+}
+
+#[test]
+fn a_script_that_exceeds_a_nesting_limit_writes_nothing() {
+    run(async {
+        let db = cluster(8, 3, &[]).await;
+        let write = "redis.call('SET',KEYS[1],1);local\tt={};t[1]=t;";
+        for end in ["return\tt", "pcall(cjson.encode,t)"] {
+            let reply = db.ask(0, &format!("EVAL {write}{end} 1 k")).await;
+            assert!(reply.contains("nesting limit"), "{reply}");
+            assert_eq!(db.ask(1, "EXISTS k").await, "0");
+        }
+    });
+}
