@@ -35,6 +35,9 @@ pub(super) struct Options {
     pub sloppy: bool,
     pub durability: Durability,
     pub deadline: Instant,
+    /// Whether a write returns the whole record. It can be far larger than the write, and would
+    /// be held until the replicas respond.
+    pub keeps_record: bool,
 }
 
 impl Options {
@@ -71,6 +74,7 @@ impl Plan {
             sloppy: sloppy.unwrap_or(self.settings.sloppy),
             durability: durability.unwrap_or(self.settings.durability),
             deadline,
+            keeps_record: false,
         }
     }
 

@@ -7,7 +7,7 @@ use kvasir_core::version::{Life, Payload, Stamp, collection};
 
 use super::error::RequestError;
 use super::overwrite;
-use super::plan::Plan;
+use super::plan::{Options, Plan};
 use super::request::{GetOutcome, PutOutcome, PutRequest};
 use super::worker::Worker;
 use crate::planted::Bug;
@@ -45,8 +45,10 @@ pub(super) async fn put(
     plan: &Rc<Plan>,
     request: &PutRequest,
 ) -> Result<PutOutcome, RequestError> {
-    let options =
-        &plan.write_options(request.w, request.sloppy, request.durability, request.deadline);
+    let options = &Options {
+        keeps_record: request.return_set || worker.planted.is(Bug::CoordinatorToken),
+        ..plan.write_options(request.w, request.sloppy, request.durability, request.deadline)
+    };
     let mut order = Order {
         context: plan.context(request.token.as_deref())?,
         writes: writes(worker, plan, request)?,

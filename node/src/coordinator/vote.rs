@@ -82,7 +82,13 @@ pub(super) async fn accept(
 }
 
 fn options(deadline: Instant) -> Options {
-    Options { level: Level::Quorum, sloppy: false, durability: Durability::Group, deadline }
+    Options {
+        level: Level::Quorum,
+        sloppy: false,
+        durability: Durability::Group,
+        deadline,
+        keeps_record: false,
+    }
 }
 
 async fn collect(

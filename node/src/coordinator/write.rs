@@ -7,6 +7,7 @@
 use std::cell::LazyCell;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use kvasir_core::quorum::{LevelError, Tally};
 use kvasir_core::version::{Outranked, SiblingSet};
 use kvasir_storage::Applied;
@@ -32,6 +33,7 @@ const ROUNDS_MAX: u32 = 4;
 
 /// A write that reached its consistency level.
 pub(super) struct Written {
+    /// Its record is empty without [`Options::keeps_record`].
     pub minted: Minted,
     tally: Tally,
     outranked: Stored,
@@ -102,11 +104,14 @@ async fn round(
         durable: None,
         outranked: None,
     };
-    let minted = {
+    let mut minted = {
         let applied = mint(worker, &mut plan, order, options, now).await?;
         replication.durable = Some(applied.durable);
         applied.out
     };
+    if !options.keeps_record {
+        minted.record = Bytes::new();
+    }
     let tally = replication.finish(plan, &minted.delta, now).await?;
     Ok(Written { minted, tally, outranked: replication.outranked })
 }

@@ -299,7 +299,7 @@ const CLI: &[Row] = &[
     ("simulate", &["overwrite", "failure", "output"]),
     ("token", &["failure", "output"]),
     ("cert", &["failure", "credentials", "sanitize", "output", "servers"]),
-    ("buckets", &["failure", "output", "progress", "client"]),
+    ("buckets", &["failure", "output", "progress", "client", "sanitize"]),
     ("cluster", &["failure", "sanitize", "output", "client", "simulate"]),
     ("values", &["overwrite", "failure", "output", "client", "siblings"]),
     (

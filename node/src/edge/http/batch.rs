@@ -202,10 +202,6 @@ impl Written<'_> {
     /// Why it cannot be used; the code is the one that a request of its own would get, or
     /// [`Code::BadItem`].
     pub fn read(self, terms: &Terms) -> Result<KeyRequest, Problem> {
-        // The parser quotes what it did not expect, however long that is.
-        let unusable = |detail: String| {
-            Problem::new(Code::BadItem, detail.chars().take(DETAIL_MAX_CHARS).collect::<String>())
-        };
         let fields: Fields =
             serde_json::from_str(self.0.get()).map_err(|error| unusable(error.to_string()))?;
         let bucket = bucket(either("bucket", fields.bucket, fields.bucket_b64)?)?;
@@ -275,6 +271,11 @@ impl Written<'_> {
     }
 }
 
+/// The parser quotes what it did not expect, however long that is.
+fn unusable(detail: String) -> Problem {
+    Problem::new(Code::BadItem, String::from_iter(detail.chars().take(DETAIL_MAX_CHARS)))
+}
+
 fn bucket(given: Option<Bytes>) -> Result<Bytes, Problem> {
     let bucket = given.ok_or_else(|| Problem::new(Code::BadItem, "`bucket` is missing"))?;
     if bucket.is_empty() || bucket.len() > BUCKET_MAX_BYTES {
@@ -333,7 +334,6 @@ fn either(
     text: Option<String>,
     base64: Option<String>,
 ) -> Result<Option<Bytes>, Problem> {
-    let unusable = |detail: String| Problem::new(Code::BadItem, detail);
     match (text, base64) {
         (Some(_), Some(_)) => Err(unusable(format!("both `{name}` and `{name}_b64` are given"))),
         (Some(text), None) => Ok(Some(text.into())),
