@@ -31,9 +31,6 @@ const VERSION: u8 = 1;
 const ROWS_VERSION: u8 = 2;
 const HEADER_BYTES: usize = 1 + 16 + 8;
 const MAC_BYTES: usize = 16;
-/// The longest that a number is, and an actor with a count.
-const NUMBER_MAX_BYTES: usize = 10;
-const ROW_MAX_BYTES: usize = 8 + 2 * NUMBER_MAX_BYTES;
 
 /// The cluster's secret for tokens; part of the cluster document. Never printed.
 #[derive(Clone)]
@@ -75,8 +72,7 @@ pub enum TokenError {
     /// Altered since it was issued.
     #[error("the context was altered: send it back exactly as received")]
     BadMac,
-    /// Longer than a header may be. Writing with it is not possible; a delete without a token
-    /// supersedes what it reads.
+    /// Longer than a header may be. A node abbreviates such a context before it issues a token.
     #[error("the context has {0} bytes, more than the {TOKEN_HEADER_MAX_BYTES} allowed")]
     TooLarge(usize),
 }
@@ -118,13 +114,6 @@ impl Token {
             return Err(TokenError::TooLarge(token.len()));
         }
         Ok(token)
-    }
-
-    /// Whether the token of a context with one more dot surely fits into its header: said without making one.
-    pub fn surely_fits(context: &Context) -> bool {
-        let rows = context.vector().len() + 1;
-        let bytes = HEADER_BYTES + MAC_BYTES + 2 * NUMBER_MAX_BYTES + rows * ROW_MAX_BYTES;
-        context.runs().len() == 0 && bytes.div_ceil(3) * 4 <= TOKEN_HEADER_MAX_BYTES
     }
 
     /// The context in `token`, if this cluster issued it for the key with this hash.

@@ -300,18 +300,3 @@ fn a_token_too_large_for_its_header_is_not_issued() {
     let refused = Token::encode(&KEY, cluster(), 1, &rows(5_000));
     assert!(matches!(refused, Err(TokenError::TooLarge(_))), "{refused:?}");
 }
-
-#[test]
-fn a_token_that_surely_fits_does_also_with_one_more_dot() {
-    let mut context = Context::new();
-    let longest = |tag: u64| Actor { tag, serial: u64::MAX }.dot(1);
-    for tag in 0.. {
-        if !Token::surely_fits(&context) {
-            assert!(tag > 1_000, "{tag}");
-            break;
-        }
-        context.insert_run(longest(tag), u64::MAX);
-    }
-    assert!(Token::encode(&KEY, cluster(), 1, &context).is_ok());
-    assert!(!Token::surely_fits(&Context::from_iter([longest(1).actor.dot(2)])), "it has a hole");
-}
