@@ -264,6 +264,17 @@ fn a_hash_over_http_is_limited_by_its_size_and_not_by_its_json() {
 }
 
 #[test]
+fn a_hash_over_http_may_be_as_large_as_a_value_so_that_an_export_can_be_imported() {
+    run(async {
+        let db = cluster(8, 3, &[]).await;
+        let body = json!({"type": "hash", "value": {"f": "v".repeat(2 << 20)}}).to_string();
+        let path = (Method::PUT, "/v1/kv/redis-0/h");
+        assert_eq!(send(&db, 0, path, &[("content-type", MEDIA_TYPE)], &body).await.status, 204);
+        assert!(db.ask(1, "HSET h more 1").await.starts_with("-ERR a hash or set is limited"));
+    });
+}
+
+#[test]
 fn a_page_of_a_listing_is_bounded_by_names_and_metadata_too() {
     run(async {
         let db = cluster(7, 3, &[]).await;

@@ -1,7 +1,7 @@
 //! How large the value of a put may be.
 //!
-//! A hash or set is measured as Redis commands measure it, not by its JSON, which can be six times
-//! as long. A restore is exempt from the limits for clients, since merges exceed them and the
+//! A hash or set whose JSON exceeds the limit on values is still accepted if Redis commands could
+//! have written it: its JSON can be six times as long. A restore is exempt from the limits for clients, since merges exceed them and the
 //! cluster that was backed up may have had higher ones.
 
 use kvasir_core::limits::{PARTS_MAX_BYTES, VALUE_HARD_MAX_BYTES};
@@ -72,6 +72,8 @@ impl ValueLimit {
         let collection_too_large = || too_large("the hash or set", PARTS_MAX_BYTES).next(SPLIT);
         if values > JSON_VALUES_MAX {
             return Err(collection_too_large());
+        } else if value.len() <= self.max_bytes {
+            return Ok(());
         }
         // The coordinator says what is wrong with a value that does not parse.
         let Ok(leaves) = collection::read(value, None) else { return Ok(()) };
