@@ -114,7 +114,7 @@ pub(super) fn node(number: u8, document: Document, net: &MemoryNet) -> Handler {
         placements: Rc::default(),
         fetch: Rc::new(|_, _| {}),
         serial: Arc::new(serial(&replica)),
-        interpreter: Rc::new(crate::edge::redis::lua::Lua::new(1_000)),
+        interpreter: Rc::new(crate::edge::redis::lua::Lua::new(1_000, Arc::default())),
         value_max_bytes: 1_000,
         watches: Arc::default(),
         planted: Planted::default(),

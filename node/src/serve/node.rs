@@ -448,7 +448,10 @@ impl Worker {
     /// Serves until the node drains, then finishes what is in flight. Must run inside a `LocalSet`.
     pub async fn run(self) {
         let Self { http, redis, peer, lending, shared, world } = self;
-        let lua = Rc::new(Lua::new(shared.config.redis_value_max_bytes().bytes()));
+        let lua = Rc::new(Lua::new(
+            shared.config.redis_value_max_bytes().bytes(),
+            shared.redis_stats.clone(),
+        ));
         let coordinator = Rc::new(new_coordinator(&shared, &world, lua.clone()));
         let handler = Rc::new(Handler {
             worker: coordinator.clone(),

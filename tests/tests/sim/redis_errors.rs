@@ -102,7 +102,9 @@ fn refusals_are_counted_by_command_and_reason() {
             ("NOSUCH a", "unknown", "unsupported"),
             ("EVAL return(1) 2 a b", "eval", "several_keys"),
             ("WATCH a b", "watch", "several_keys"),
-            ("EVAL return(redis.call('SCAN',0)) 0", "eval", "unsupported"),
+            ("EVAL return(redis.call('SCAN',0)) 0", "scan", "unsupported"),
+            ("EVAL redis.pcall('ZSCAN','z',0) 0", "zscan", "unsupported"),
+            ("EVAL while(true)do\tend 0", "eval", "limit"),
             ("SUBSCRIBE __keyevent@0__:expired", "subscribe", "unsupported"),
             ("PSUBSCRIBE __key*__:*", "psubscribe", "unsupported"),
             (&large, "sadd", "limit"),
@@ -120,6 +122,7 @@ fn refusals_are_counted_by_command_and_reason() {
         let ordinary =
             "SET a x; INCR a; HGET a f; RENAME none b; SET a; EVALSHA 00 0; PSUBSCRIBE *";
         replies(&database, ordinary).await;
+        database.ask(0, "EVAL return({err='ERR\\32rate\\32exceeded'}) 0").await;
         assert_eq!(refusals(&database, "").await, before);
     });
 }

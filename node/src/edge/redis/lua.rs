@@ -1,11 +1,14 @@
 //! Runs a Lua script on the steps of one key. The coordinator calls this inside a round of Paxos, possibly several times.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kvasir_core::version::{Script, Step, Told};
 use kvasir_script::{Engine, Reply};
 
 use super::codec::Answer;
 use super::command::Planned;
+use super::stats::RedisStats;
 use super::table::{Run, find};
 use super::{info, unsupported};
 use crate::coordinator::Interpreter;
@@ -14,6 +17,7 @@ use crate::coordinator::Interpreter;
 pub struct Lua {
     engine: Engine,
     value_max_bytes: usize,
+    stats: Arc<RedisStats>,
 }
 
 /// The key of a script, and how its steps are taken.
@@ -24,8 +28,8 @@ fn error(text: impl Into<String>) -> Answer {
 }
 
 impl Lua {
-    pub fn new(value_max_bytes: usize) -> Self {
-        Self { engine: Engine::default(), value_max_bytes }
+    pub fn new(value_max_bytes: usize, stats: Arc<RedisStats>) -> Self {
+        Self { engine: Engine::default(), value_max_bytes, stats }
     }
 
     /// # Errors
@@ -49,8 +53,14 @@ impl Lua {
         let keys = target.as_ref().map_or_else(Vec::new, |(key, _)| {
             vec![Bytes::copy_from_slice(key); script.keys as usize]
         });
-        let mut call =
-            |args: Vec<Bytes>| self.call(script, &args, now_ms, &mut target).map(Reply::from);
+        let mut call = |args: Vec<Bytes>| {
+            let answer = self.call(script, &args, now_ms, &mut target)?;
+            // With `pcall`, the script may hide a refusal from its client.
+            if let (Answer::Error(reply), Some(name)) = (&answer, args.first()) {
+                self.stats.refusals.record(name, reply);
+            }
+            Ok(Reply::from(answer))
+        };
         let ran = self.engine.run(&script.source, &keys, &script.args, script.seed, &mut call);
         ran.map_err(|aborted| Reply::Error(aborted.to_string()))
     }

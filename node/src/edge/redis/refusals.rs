@@ -61,6 +61,11 @@ impl Refusals {
         let known =
             table::find(name).map(|command| command.name).or_else(|| unsupported::name(name));
         let command = known.unwrap_or(UNKNOWN);
+        // A script's own error, such as "rate limit exceeded", is none of Kvasir's.
+        let is_kvasirs = || reply.contains("nothing was written") || reply.contains(". try: ");
+        if command.starts_with("eval") && !is_kvasirs() {
+            return;
+        }
         let Some(total) = self.count((command, reason), Instant::now()) else { return };
         // An unknown word that does not look like a command could be a password.
         let is_name = || name.iter().all(|byte| byte.is_ascii_alphabetic() || b"._".contains(byte));

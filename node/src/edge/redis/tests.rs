@@ -80,7 +80,9 @@ impl Coordinator for Empty {
             for (number, (key, steps)) in request.keys.iter().enumerate() {
                 let take = |step: &Step| match &step.what {
                     What::Script(script) => {
-                        let reply = Lua::new(1_000).run(script, key, 0, &mut |_| told.clone());
+                        let reply =
+                            Lua::new(1_000, Arc::default())
+                                .run(script, key, 0, &mut |_| told.clone());
                         Told {
                             value: Some(reply.unwrap_or_else(|aborted| aborted)),
                             ..told.clone()
@@ -163,7 +165,7 @@ fn port(rules: Option<Rules>) -> Port<Empty> {
         buckets: Rc::new(Empty),
         known: Cell::new(u16::MAX),
         making: Mutex::default(),
-        lua: Rc::new(Lua::new(1_000)),
+        lua: Rc::new(Lua::new(1_000, Arc::default())),
         scripts: Arc::default(),
         timeout: Duration::from_secs(5),
         value_max_bytes: 1_000,
