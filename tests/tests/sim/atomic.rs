@@ -383,7 +383,7 @@ fn reclaim_closes_a_proposal_whose_proposer_has_given_up() {
 }
 
 #[test]
-fn reclaim_deletes_expired_members_and_increments_before_it_erases_them() {
+fn reclaim_strips_expired_keys_of_every_type_before_it_erases_them() {
     run(async {
         let db =
             cluster(3, &["reclaim.generation=1s", "reclaim.min_age=1s", "reclaim.pause=1s"]).await;
@@ -393,9 +393,7 @@ fn reclaim_deletes_expired_members_and_increments_before_it_erases_them() {
             assert_eq!(db.ask(0, &format!("EXPIRE {key} 1")).await, "1");
         }
         wait(60).await;
-        let rounds =
-            join_all((0..3).map(|host| db.metric(host, "kvasir_atomic_rounds_total"))).await;
-        assert_eq!((rounds.iter().sum::<f64>(), db.erased()), (2.0, 9));
+        assert_eq!([0, 1, 2].map(|host| db.reclaimed(host)), [[3, 3]; 3]);
     });
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use hyper::Method;
 use kvasir::planted::{Bug, Planted};
 use kvasir_storage::disk::memory::Crash;
@@ -102,8 +103,9 @@ fn a_coordinator_that_missed_the_clear_starts_over() {
             assert_eq!(db.ask(0, "FLUSHDB").await, "OK");
             db.split(&[]);
             assert_eq!(db.incarnation(2), 0);
-            let replies =
-                db.pipeline(2, &["SET k0 new", "APPEND k1 new", "GET k2"].map(String::from)).await;
+            // On three connections, so that all begin before the node learns of the clear.
+            let commands = ["SET k0 new", "APPEND k1 new", "GET k2"];
+            let replies = join_all(commands.map(|command| db.ask(2, command))).await;
             assert_eq!(replies, ["OK", "3", ""]);
             db.each(0, 2, "GET k#").await
         })

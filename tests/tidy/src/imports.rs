@@ -291,7 +291,8 @@ const CLI: &[Row] = &[
     ("servers", &["failure"]),
     ("overwrite", &["failure"]),
     ("state_file", &["failure"]),
-    ("client", &["failure", "sanitize", "servers"]),
+    ("owners", &["failure"]),
+    ("client", &["failure", "owners", "sanitize", "servers"]),
     ("configuration", &["failure", "output"]),
     ("plugin", &["failure", "output"]),
     ("recover", &["failure", "output"]),
@@ -301,12 +302,12 @@ const CLI: &[Row] = &[
     ("cert", &["failure", "credentials", "sanitize", "output", "servers"]),
     ("buckets", &["failure", "output", "progress", "client", "sanitize"]),
     ("cluster", &["failure", "sanitize", "output", "client", "simulate"]),
-    ("values", &["overwrite", "failure", "output", "client", "siblings"]),
+    ("values", &["overwrite", "failure", "owners", "output", "client", "siblings"]),
     (
         "dev",
         &["failure", "output", "cert", "credentials", "servers", "client", "siblings", "cluster"],
     ),
-    ("watch", &["failure", "sanitize", "output", "client", "siblings", "values"]),
+    ("watch", &["failure", "owners", "sanitize", "output", "client", "siblings", "values"]),
     (
         "import",
         &[
@@ -321,9 +322,9 @@ const CLI: &[Row] = &[
             "values",
         ],
     ),
-    ("pages", &["failure", "client", "values"]),
+    ("pages", &["failure", "owners", "client", "values"]),
     ("repair", &["failure", "output", "client", "cluster"]),
-    ("export", &["failure", "output", "client", "pages", "progress", "state_file"]),
+    ("export", &["failure", "owners", "output", "client", "pages", "progress", "state_file"]),
     (
         "backup",
         &[
@@ -342,7 +343,7 @@ const CLI: &[Row] = &[
             "values",
         ],
     ),
-    ("ls", &["failure", "output", "pages"]),
+    ("ls", &["failure", "owners", "output", "pages"]),
 ];
 
 /// `kvasir-operator`: observe (reads only) -> plan (pure) -> apply (the only writer).

@@ -10,6 +10,7 @@ mod buckets;
 mod clients;
 mod notifications;
 mod operations;
+mod reclaim;
 mod tls;
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -414,43 +415,6 @@ impl Page {
         ] {
             self.counter(&format!("handoff_{name}_total"), help, count.load(Relaxed));
         }
-    }
-
-    fn reclaim(&mut self, figures: &Metrics) {
-        let reclaim = &figures.reclaim;
-        for (name, help, value) in [
-            ("generation", "This node's current reclaim generation.", reclaim.generation),
-            (
-                "tombstones",
-                "Tombstones seen by the last pass over the partitions that this node led.",
-                reclaim.tombstones,
-            ),
-            ("waiting", "Keys confirmed by all owners and awaiting reclaim.", reclaim.waiting),
-            (
-                "backlog_keys",
-                "Deleted and expired keys past reclaim.min_age in the partitions that this node leads.",
-                reclaim.backlog,
-            ),
-            ("backlog_bytes", "Size of the keys in the reclaim backlog.", reclaim.backlog_bytes),
-        ] {
-            self.gauge(&format!("reclaim_{name}"), help, value as f64);
-        }
-        self.counter("reclaim_erased_total", "Tombstones erased on this node.", reclaim.erased);
-        let help = "Expired Redis keys turned into plain tombstones on this node.";
-        self.counter("reclaim_stripped_total", help, figures.reclaim_stripped);
-        let help = "Expired keys whose values this node freed while reclaim was blocked.";
-        self.counter("reclaim_freed_total", help, figures.reclaim_freed);
-        let help = "Entries of retired writers pruned from causal contexts on this node.";
-        self.counter("reclaim_folded_rows_total", help, reclaim.folded_rows);
-        let help = "Tombstone batches whose reclaim was aborted and will be retried.";
-        self.counter("reclaim_void_total", help, figures.reclaim_void);
-        let ids: Vec<(String, &str)> =
-            reclaim.held_up_by.iter().map(|h| (h.node.to_string(), h.why.as_str())).collect();
-        let labels: Vec<[(&str, &str); 2]> =
-            ids.iter().map(|(node, why)| [("node", node.as_str()), ("why", *why)]).collect();
-        let values: Vec<(Labels<'_>, f64)> = labels.iter().map(|l| (&l[..], 1.0)).collect();
-        let help = "1 for each member that is blocking tombstone reclaim.";
-        self.gauges("reclaim_held_up", help, &values);
     }
 
     fn coordination(&mut self, figures: &coordinator::Metrics) {

@@ -121,8 +121,6 @@ impl Session {
         let (watch, failed_watch) = (self.watch.take(), self.failed_watch.take());
         if self.void {
             return error("EXECABORT Transaction discarded because of previous errors.");
-        } else if failed_watch.is_some() {
-            return error(WATCH_FAILED);
         }
         let (queue, _rooms): (Vec<_>, Vec<_>) = queue.into_iter().unzip();
         let stays = |watch: &Watch, queued: &Queued| match queued {
@@ -132,6 +130,8 @@ impl Session {
         };
         if watch.as_ref().is_some_and(|watch| !queue.iter().all(|queued| stays(watch, queued))) {
             return watch::second_key();
+        } else if failed_watch.is_some() {
+            return error(WATCH_FAILED);
         }
         let labels = Vec::from_iter(queue.iter().map(|one| (one.name(), one.operation())));
         let (mut answers, mut part, shown) = (Vec::new(), Vec::new(), port.shown());
