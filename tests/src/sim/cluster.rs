@@ -47,6 +47,8 @@ pub fn run<T>(body: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
+        // Blocking work then ends in the order in which it began, which `inline_blocking` needs.
+        .max_blocking_threads(1)
         .build()
         .expect("a runtime without I/O always builds");
     runtime.block_on(LocalSet::new().run_until(body))

@@ -10,6 +10,7 @@
 mod anti_entropy;
 mod apart;
 pub mod atomic;
+mod blocking;
 mod centers;
 pub mod cluster;
 pub mod faults;
@@ -26,6 +27,7 @@ pub mod script;
 mod stage;
 pub mod weather;
 
+pub use blocking::inline_blocking;
 pub use cluster::{Sim, run};
 pub use processor::Costs;
 pub use ring::{Stored, owned};

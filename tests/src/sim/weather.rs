@@ -46,6 +46,8 @@ struct State {
     cut: BTreeSet<(usize, usize)>,
     /// The largest frame that still gets from one host to another.
     narrow: BTreeMap<(usize, usize), usize>,
+    /// What a link adds to the delay of each frame.
+    lags: BTreeMap<(usize, usize), Duration>,
     rng: SmallRng,
     trace: u64,
     frames: u64,
@@ -64,6 +66,7 @@ impl Weather {
             hosts: BTreeMap::new(),
             cut: BTreeSet::new(),
             narrow: BTreeMap::new(),
+            lags: BTreeMap::new(),
             rng: SmallRng::seed_from_u64(seed),
             trace: 0xcbf2_9ce4_8422_2325,
             frames: 0,
@@ -97,6 +100,11 @@ impl Weather {
         self.0.borrow_mut().narrow.insert((from, to), bytes);
     }
 
+    /// Delays every frame from one host to another by this much more, until it is set again.
+    pub fn set_lag(&self, from: usize, to: usize, lag: Duration) {
+        self.0.borrow_mut().lags.insert((from, to), lag);
+    }
+
     /// Loses every frame on these links, each from one host to another, and on no others.
     pub fn cut_only(&self, links: BTreeSet<(usize, usize)>) {
         self.0.borrow_mut().cut = links;
@@ -127,7 +135,9 @@ impl Weather {
             || state.narrow.get(&(a, b)).is_some_and(|widest| bytes > *widest));
         let conditions = state.conditions;
         let dice = state.rng.random_range(0..1000);
-        let delay = Duration::from_millis(state.rng.random_range(0..=conditions.delay_ms));
+        let lag = ends.0.zip(ends.1).and_then(|link| state.lags.get(&link).copied());
+        let delay = lag.unwrap_or_default()
+            + Duration::from_millis(state.rng.random_range(0..=conditions.delay_ms));
         let (lost, late) = (conditions.loss_permille, 1000 - conditions.late_permille);
         let fate = if cut || dice < lost {
             Fate::Drop

@@ -13,6 +13,7 @@ mod bucket_modes;
 mod buckets;
 mod chaos;
 mod clear;
+mod combined;
 mod counts;
 mod database;
 mod datacenters;

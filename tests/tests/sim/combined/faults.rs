@@ -1,0 +1,155 @@
+//! The faults of a round, and the way back to a healthy cluster.
+
+use std::time::Duration;
+
+use kvasir_storage::disk::memory::Crash;
+use kvasir_tests::sim::Conditions;
+use tokio::time::{Instant, sleep_until};
+
+use super::world::{Phase, World};
+use crate::database::wait;
+
+/// Long enough for gossip to declare a silent node down, so that fallback replicas are used.
+pub const DURATION: Duration = Duration::from_secs(15);
+/// Well below half of `reclaim.min_age`, which the manual asks of the skew.
+pub const SKEW_MS: u64 = 400;
+const JITTER: Conditions =
+    Conditions { loss_permille: 0, twice_permille: 0, delay_ms: 3, late_permille: 0, late_ms: 0 };
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// Two nodes are cut off from the others, among them all owners of a watched key.
+    Partition,
+    /// One node is killed, and loses what it has not synced.
+    Crash,
+    /// All nodes are, at the same moment.
+    PowerLoss,
+    /// Nodes freeze for a second or two, each in the middle of a rename.
+    Freezes,
+    /// Frames are lost, repeated and late, one link works in one direction, and clocks differ.
+    BadNetwork,
+}
+
+impl Fault {
+    pub const ALL: [Self; 5] =
+        [Self::Partition, Self::Crash, Self::PowerLoss, Self::Freezes, Self::BadNetwork];
+}
+
+/// Gives each link its own delay. None comes near a timeout, so the cluster stays healthy.
+pub async fn vary_delays(world: &World) {
+    let weather = world.cluster.lock().await.weather.clone();
+    weather.set(JITTER);
+    let distant = world.host();
+    for (from, to) in (0..world.hosts).flat_map(|from| (0..world.hosts).map(move |to| (from, to))) {
+        let lag = world.random(if from == distant || to == distant { 4..10 } else { 0..3 });
+        weather.set_lag(from, to, Duration::from_millis(lag));
+    }
+}
+
+/// Causes a fault soon after the start of a phase, and repairs it at the end.
+pub async fn inject(phase: &Phase<'_>, fault: Fault, watched: &str) {
+    let end = Instant::now() + DURATION;
+    phase.pause(200..1_500).await;
+    match fault {
+        Fault::Partition => partition(phase, watched).await,
+        Fault::Crash => kill(phase, &[phase.host()]).await,
+        Fault::PowerLoss => {
+            phase.pause(2_000..6_000).await;
+            kill(phase, &Vec::from_iter(0..phase.hosts)).await;
+            phase.pause(100..2_000).await;
+            repair(phase).await;
+        }
+        // The workload of renames calls `freeze`, since only it knows the moment.
+        Fault::Freezes => return,
+        Fault::BadNetwork => degrade_network(phase).await,
+    }
+    phase.history.count(&format!("{fault:?}"), true);
+    sleep_until(end).await;
+    let copies = total(phase, "kvasir_handoff_copies").await;
+    phase.history.count("writes on fallback replicas", copies);
+    repair(phase).await;
+}
+
+async fn partition(world: &World, watched: &str) {
+    let cluster = world.cluster.lock().await;
+    let mut side = Vec::new();
+    for host in world.shuffled(0..world.hosts) {
+        let replica = cluster.replica(host, "redis-0", watched).await.expect("a running node");
+        side.extend((!replica.owner && side.len() < 2).then_some(host));
+    }
+    world.history.note(format!("-- nodes {side:?} are cut off"));
+    cluster.split(&side);
+}
+
+async fn kill(world: &World, hosts: &[usize]) {
+    world.history.note(format!("-- nodes {hosts:?} are killed"));
+    let mut cluster = world.cluster.lock().await;
+    for host in hosts {
+        cluster.crash(*host, world.pick(&[Crash::DropAll, Crash::Torn(512)])).await;
+    }
+}
+
+async fn degrade_network(world: &World) {
+    let (cluster, ends) = (world.cluster.lock().await, world.shuffled(0..world.hosts));
+    world.history.note(format!("-- the network is bad, and cut from {} to {}", ends[0], ends[1]));
+    cluster.cut_only([(ends[0], ends[1])].into());
+    cluster.weather.set(Conditions {
+        loss_permille: 30,
+        twice_permille: 50,
+        delay_ms: 30,
+        late_permille: 10,
+        late_ms: 8_000,
+    });
+    for host in 0..world.hosts {
+        cluster.clock_wrong_by(host, world.random(0..2 * SKEW_MS) as i64 - SKEW_MS as i64);
+    }
+}
+
+/// Freezes a node for as long as `meanwhile` takes.
+pub async fn freeze<T>(world: &World, host: usize, meanwhile: impl Future<Output = T>) -> T {
+    world.history.count(&format!("{:?}", Fault::Freezes), true);
+    world.history.note(format!("-- node {host} freezes"));
+    world.cluster.lock().await.pause(host, true);
+    let output = meanwhile.await;
+    world.cluster.lock().await.pause(host, false);
+    world.history.note(format!("-- node {host} goes on"));
+    output
+}
+
+async fn repair(world: &World) {
+    world.history.note("-- faults are repaired".to_string());
+    let mut cluster = world.cluster.lock().await;
+    cluster.heal();
+    cluster.weather.set(JITTER);
+    for host in 0..world.hosts {
+        cluster.clock_wrong_by(host, 0);
+        if !cluster.runs(host) {
+            cluster.start(host);
+        }
+    }
+}
+
+/// The sum of a metric over the running nodes.
+async fn total(world: &World, metric: &str) -> u64 {
+    let (cluster, mut total) = (world.cluster.lock().await, 0);
+    for host in (0..world.hosts).filter(|host| cluster.runs(*host)) {
+        total += cluster.metric(host, metric).await as u64;
+    }
+    total
+}
+
+/// Waits until late frames have arrived and hinted handoff is done.
+pub async fn settle(world: &World) {
+    let (before, began) = (world.cluster.lock().await.erased(), Instant::now());
+    wait(12).await;
+    while total(world, "kvasir_handoff_copies").await + total(world, "kvasir_handoff_hints").await
+        > 0
+    {
+        assert!(began.elapsed().as_secs() < 300, "handoff does not end");
+        wait(3).await;
+    }
+    let erased = world.cluster.lock().await.erased() - before;
+    world.history.count("erased records", erased);
+    world.history.note("-- the cluster is healthy".to_string());
+    world.is_healthy.set(true);
+}

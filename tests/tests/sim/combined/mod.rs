@@ -1,0 +1,188 @@
+//! All features at once, with default bucket settings, on five or six nodes that erase tombstones
+//! within seconds.
+//!
+//! A run has one round for each kind of fault. A round is a healthy phase, whose uneven link delays
+//! make requests race, then a faulty phase, then an audit of the healed cluster. Every workload
+//! runs in both phases and checks what the manual promises for that phase. `KVASIR_SEEDS` sets the
+//! number of runs, and `KVASIR_FIRST_SEED` the first.
+
+mod atomic;
+mod backups;
+mod clears;
+mod client;
+mod expiry;
+mod faults;
+mod history;
+mod merging;
+mod ordering;
+mod renames;
+mod snapshot;
+mod watches;
+mod world;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use kvasir_tests::sim::run;
+use tokio::time::Instant;
+
+use self::backups::Backups;
+use self::clears::Clears;
+use self::faults::Fault;
+use self::history::History;
+use self::merging::Merging;
+use self::snapshot::Snapshot;
+use self::watches::Watches;
+use self::world::{Phase, World};
+
+const HEALTHY: Duration = Duration::from_secs(4);
+
+/// What the runs of a test must have done, besides every fault.
+const EXERCISED: &[&str] = &[
+    "additions under a lock",
+    "contended locks",
+    "ordered pairs that a reader saw",
+    "transactions",
+    "scripts",
+    "linearizable histories",
+    "exact increments",
+    "increments under faults",
+    "removed members",
+    "deleted keys that were reused",
+    "expired keys",
+    "expired keys that were reused",
+    "renames that won a race",
+    "renames that lost a race",
+    "renames of a busy key",
+    "renames that were interrupted",
+    "renames that were overtaken",
+    "clears through the cluster document",
+    "clears key by key",
+    "changes told to watchers",
+    "deletes told to watchers",
+    "reads that reached no owner",
+    "restored keys",
+    "refused requests",
+    "unknown outcomes",
+    "writes on fallback replicas",
+    "erased records",
+];
+
+/// The workloads whose keys outlive a round.
+struct Workloads {
+    merging: Merging,
+    clears: Clears,
+    backups: Backups,
+}
+
+impl Workloads {
+    async fn phase(&self, phase: &Phase<'_>, watches: &Watches) {
+        let workloads = [
+            ordering::run(phase).boxed_local(),
+            atomic::run(phase).boxed_local(),
+            expiry::run(phase).boxed_local(),
+            renames::run(phase).boxed_local(),
+            self.merging.run(phase).boxed_local(),
+            self.clears.run(phase).boxed_local(),
+            watches.change(phase).boxed_local(),
+        ];
+        join_all(workloads).await;
+    }
+
+    async fn round(&self, world: &World, fault: Fault) {
+        let watches = Watches::create(world).await;
+        let phases = async {
+            faults::vary_delays(world).await;
+            self.phase(&Phase::begin(world, None, HEALTHY).await, &watches).await;
+            self.clears.audit(world).await;
+            let phase = Phase::begin(world, Some(fault), faults::DURATION).await;
+            let faulty = async {
+                let injected = faults::inject(&phase, fault, &watches.constant);
+                tokio::join!(biased; self.phase(&phase, &watches), injected);
+                faults::settle(world).await;
+            };
+            tokio::join!(biased; faulty, self.backups.run(world));
+        };
+        watches.follow_during(world, phases).await;
+        self.clears.audit(world).await;
+        let now = world.history.tick();
+        self.audit(world, 0, now..u64::MAX).await;
+        if let Some((database, during)) = self.backups.take_restored() {
+            let keys = self.audit(world, database, during).await;
+            world.history.count("restored keys", keys as u64);
+        }
+    }
+
+    /// Checks a database that must hold what database 0 held at some time within `during`, key by
+    /// key. Returns the number of its keys.
+    async fn audit(&self, world: &World, database: u8, during: Range<u64>) -> usize {
+        let snapshot = Snapshot::read(world, database).await;
+        world.check_claims(&snapshot, during.start);
+        self.merging.audit(world, &snapshot, &during);
+        snapshot.keys().count()
+    }
+}
+
+async fn simulate(seed: u64) -> History {
+    let world = World::new(seed).await;
+    let workloads = Workloads {
+        merging: Merging::new(&world),
+        clears: Clears::new(&world).await,
+        backups: Backups::new().await,
+    };
+    let began = Instant::now();
+    for fault in world.shuffled(Fault::ALL) {
+        workloads.round(&world, fault).await;
+    }
+    println!("seed {seed}: {} nodes, {} s", world.hosts, began.elapsed().as_secs());
+    world.history
+}
+
+fn check(seeds: Range<u64>) {
+    let mut totals = BTreeMap::<String, u64>::new();
+    for seed in seeds {
+        let history = run(simulate(seed));
+        if let Some(report) = history.report() {
+            panic!(
+                "seed {seed}:\n{report}\nreplay: KVASIR_FIRST_SEED={seed} KVASIR_SEEDS=1 \
+                 cargo test --test sim combined::all_features"
+            );
+        }
+        for (what, count) in history.counts() {
+            *totals.entry(what).or_default() += count;
+        }
+    }
+    println!("{totals:#?}");
+    let wanted = EXERCISED.iter().map(ToString::to_string);
+    let wanted = wanted.chain(Fault::ALL.map(|fault| format!("{fault:?}")));
+    let missing = Vec::from_iter(wanted.filter(|what| totals.get(what).is_none_or(|n| *n == 0)));
+    assert!(missing.is_empty(), "never exercised: {missing:?}");
+}
+
+fn seeds(first: u64, count: u64) -> Range<u64> {
+    let number = |name| std::env::var(name).ok().and_then(|text| text.parse().ok());
+    let first = number("KVASIR_FIRST_SEED").unwrap_or(first);
+    first..first + number("KVASIR_SEEDS").unwrap_or(count)
+}
+
+#[test]
+fn all_features_keep_their_promises() {
+    check(seeds(0, 1));
+}
+
+#[test]
+#[ignore = "long simulation: tests/run slow"]
+fn more_seeds_keep_them_too() {
+    check(seeds(1, 8));
+}
+
+#[test]
+#[ignore = "long simulation: tests/run slow"]
+fn a_seed_replays_the_same_history() {
+    let [first, second] = [0, 0].map(|seed| run(simulate(seed)).lines());
+    assert_eq!(first.iter().zip(&second).find(|(first, second)| first != second), None);
+    assert_eq!(first.len(), second.len());
+}

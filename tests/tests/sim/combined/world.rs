@@ -1,0 +1,152 @@
+//! What the workloads share: the cluster, the seeded choices, the phase, and claims about keys.
+
+use std::cell::{Cell, RefCell};
+use std::ops::{Deref, Range};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use kvasir::planted::Planted;
+use rand::rngs::SmallRng;
+use rand::seq::SliceRandom;
+use rand::{RngExt, SeedableRng};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep};
+
+use super::client::Client;
+use super::faults::Fault;
+use super::history::{History, PHASE};
+use super::snapshot::Snapshot;
+use crate::database::Database;
+
+/// Node settings only. No bucket is configured.
+const SETTINGS: &[&str] = &[
+    "reclaim.generation=2s",
+    "reclaim.min_age=6s",
+    "reclaim.pause=2s",
+    "storage.memtable_bytes=64KiB",
+];
+
+/// What must be true of some keys that nobody writes any more, in every later audit and backup.
+struct Claim {
+    since: u64,
+    promise: &'static str,
+    subject: String,
+    holds: Box<dyn Fn(&Snapshot) -> bool>,
+}
+
+pub struct World {
+    pub cluster: Mutex<Database>,
+    pub hosts: usize,
+    pub history: History,
+    /// False from the start of a faulty phase until the cluster has settled.
+    pub is_healthy: Cell<bool>,
+    rng: RefCell<SmallRng>,
+    claims: RefCell<Vec<Claim>>,
+}
+
+impl World {
+    pub async fn new(seed: u64) -> Self {
+        let hosts = 5 + seed as usize % 2;
+        let cluster = Database::new(seed, (hosts, hosts), SETTINGS, Planted::default()).await;
+        Self {
+            cluster: Mutex::new(cluster),
+            hosts,
+            history: History::new(),
+            is_healthy: Cell::new(true),
+            rng: RefCell::new(SmallRng::seed_from_u64(seed)),
+            claims: RefCell::default(),
+        }
+    }
+
+    pub fn random(&self, range: Range<u64>) -> u64 {
+        self.rng.borrow_mut().random_range(range)
+    }
+
+    pub fn pick<T: Clone>(&self, choices: &[T]) -> T {
+        choices[self.random(0..choices.len() as u64) as usize].clone()
+    }
+
+    pub fn shuffled<T>(&self, all: impl IntoIterator<Item = T>) -> Vec<T> {
+        let mut all = Vec::from_iter(all);
+        all.shuffle(&mut *self.rng.borrow_mut());
+        all
+    }
+
+    pub fn host(&self) -> usize {
+        self.random(0..self.hosts as u64) as usize
+    }
+
+    pub async fn pause(&self, ms: Range<u64>) {
+        sleep(Duration::from_millis(self.random(ms))).await;
+    }
+
+    /// A prefix for keys that have never been used.
+    pub fn subject(&self, workload: &str) -> String {
+        format!("{workload}{}:", self.history.tick())
+    }
+
+    pub fn claim(
+        &self,
+        promise: &'static str,
+        subject: &str,
+        holds: impl Fn(&Snapshot) -> bool + 'static,
+    ) {
+        let (since, subject) = (self.history.tick(), subject.to_string());
+        self.claims.borrow_mut().push(Claim { since, promise, subject, holds: Box::new(holds) });
+    }
+
+    /// Checks the claims that were made before a logical time.
+    pub fn check_claims(&self, snapshot: &Snapshot, before: u64) {
+        for claim in self.claims.borrow().iter().filter(|claim| claim.since < before) {
+            if !(claim.holds)(snapshot) {
+                self.history.broken(claim.promise, &claim.subject, snapshot.show(&claim.subject));
+            }
+        }
+    }
+}
+
+/// A stretch of time in which workloads begin requests. It ends when all are answered.
+pub struct Phase<'a> {
+    world: &'a World,
+    pub client: Client<'a>,
+    pub fault: Option<Fault>,
+    pub length: Duration,
+    began: Instant,
+}
+
+impl Deref for Phase<'_> {
+    type Target = World;
+
+    fn deref(&self) -> &World {
+        self.world
+    }
+}
+
+impl<'a> Phase<'a> {
+    pub async fn begin(world: &'a World, fault: Option<Fault>, length: Duration) -> Self {
+        world.is_healthy.set(fault.is_none());
+        world.history.note(match fault {
+            Some(fault) => format!("{PHASE} with a fault: {fault:?}"),
+            None => format!("{PHASE} without faults"),
+        });
+        Self { world, client: Client::new(world).await, fault, length, began: Instant::now() }
+    }
+
+    pub fn is_healthy(&self) -> bool {
+        self.fault.is_none()
+    }
+
+    pub fn is_over(&self) -> bool {
+        self.began.elapsed() >= self.length
+    }
+
+    /// Starts an episode so many times, at random moments of the phase. Episodes overlap, so one
+    /// that waits for a timeout holds up no other.
+    pub async fn scatter(&self, count: usize, episode: impl AsyncFn()) {
+        join_all((0..count).map(async |_| {
+            self.pause(0..self.length.as_millis() as u64).await;
+            episode().await;
+        }))
+        .await;
+    }
+}
