@@ -36,6 +36,7 @@ mod named;
 mod overload;
 mod owners;
 mod planted;
+mod promises;
 mod pubsub;
 mod rate_limit;
 mod read_repair;
