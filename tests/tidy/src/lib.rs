@@ -13,6 +13,7 @@ mod graph;
 mod imports;
 mod layout;
 mod paths;
+mod promises;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
