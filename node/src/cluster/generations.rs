@@ -55,6 +55,7 @@ pub(super) async fn run(control: Rc<Control>) {
         }
         let none = control.replica.generation().now() == 0;
         tokio::select! {
+            biased;
             () = control.enforced.notified() => {}
             () = tokio::time::sleep(if none { EAGER } else { BEAT }) => {}
         }

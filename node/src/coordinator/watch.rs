@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use kvasir_core::id::NodeId;
 use kvasir_core::version::{Context, SiblingSet};
-use tokio::sync::watch::Receiver;
 use tokio::time::{Instant, timeout_at};
 
 use super::error::RequestError;
@@ -47,10 +46,8 @@ pub(super) async fn watch(
             request.token.as_deref().map(|token| plan.context(Some(token))).transpose()?;
         (Seen::new(context, request.etags.clone()), watches.waiter(plan.key.hash()))
     };
-    let mut topology = worker.views.topology();
     loop {
         waiter.woken.mark_unchanged();
-        topology.mark_unchanged();
         let is_last = Instant::now() >= until || watches.is_closed();
         let (owners, is_registered) = {
             let plan = Rc::new(plan()?);
@@ -91,7 +88,7 @@ pub(super) async fn watch(
             tokio::select! {
                 biased;
                 _ = waiter.woken.changed() => {}
-                () = owners.changed(&mut topology, plan) => {}
+                () = worker.views.until(|| !plan().is_ok_and(|plan| Owners::of(&plan) == owners)) => {}
             }
         };
         let _ = timeout_at(wake, woken).await;
@@ -155,16 +152,6 @@ impl Owners {
             entry_version: plan.route.version,
             incarnation: plan.incarnation(),
             nodes: nodes.collect(),
-        }
-    }
-
-    async fn changed(
-        &self,
-        topology: &mut Receiver<()>,
-        plan: impl Fn() -> Result<Plan, RequestError>,
-    ) {
-        while topology.changed().await.is_ok() && plan().is_ok_and(|plan| Self::of(&plan) == *self)
-        {
         }
     }
 }

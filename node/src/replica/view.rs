@@ -26,7 +26,7 @@ use kvasir_core::reclaim::Report;
 use kvasir_core::ring::moves::{self, Admission, Condition, Holder, LocalCopy, Place};
 use kvasir_core::ring::{Partition, Ring, Sealed};
 use kvasir_core::version::{Record, TokenKey};
-use tokio::sync::watch;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::peer::{Refusal, Route};
@@ -304,8 +304,10 @@ impl From<OtherVersion> for Refusal {
 #[derive(Debug)]
 pub struct Views {
     now: ArcSwap<View>,
-    epoch: watch::Sender<u64>,
-    topology: watch::Sender<()>,
+    /// Rises only once the document before is in `before`.
+    epoch: AtomicU64,
+    /// Unlike a watch channel, it wakes in a fixed order, so that a simulation can be replayed.
+    topology: Notify,
     /// Documents before the newest under which somebody may still be inside.
     before: Mutex<Vec<Arc<Formed>>>,
 }
@@ -313,11 +315,11 @@ pub struct Views {
 impl Views {
     /// Starts with a view.
     pub fn new(view: View) -> Self {
-        let epoch = watch::Sender::new(view.epoch());
+        let epoch = AtomicU64::new(view.epoch());
         Self {
             now: ArcSwap::from_pointee(view),
             epoch,
-            topology: watch::Sender::new(()),
+            topology: Notify::new(),
             before: Mutex::default(),
         }
     }
@@ -342,20 +344,28 @@ impl Views {
         if let Some(old) = old.formed.clone().filter(|old| !same(old)) {
             self.before.lock().unwrap_or_else(PoisonError::into_inner).push(old);
         }
-        self.epoch.send_if_modified(|known| std::mem::replace(known, epoch) != epoch);
-        self.topology.send_if_modified(|()| !view.has_topology_of(&old));
+        self.epoch.store(epoch, Ordering::SeqCst);
+        if !view.has_topology_of(&old) {
+            self.topology.notify_waiters();
+        }
     }
 
-    /// Changes with the cluster document, and when a member fails, recovers or restarts.
-    pub fn topology(&self) -> watch::Receiver<()> {
-        self.topology.subscribe()
+    /// Waits until a condition holds. It is checked now, with each new cluster document, and when a
+    /// member fails, recovers or restarts.
+    pub async fn until(&self, holds: impl Fn() -> bool) {
+        loop {
+            let changed = self.topology.notified();
+            if holds() {
+                return;
+            }
+            changed.await;
+        }
     }
 
     /// Waits until the document of this epoch or a newer one is in force here. False: it is not yet.
     pub async fn reach(&self, epoch: u64, until: Instant) -> bool {
-        let mut told = self.epoch.subscribe();
-        let reached = told.wait_for(|now| *now >= epoch);
-        matches!(tokio::time::timeout_at(until, reached).await, Ok(Ok(_)))
+        let reached = self.until(|| self.epoch.load(Ordering::SeqCst) >= epoch);
+        tokio::time::timeout_at(until, reached).await.is_ok()
     }
 
     /// Leave to work on the local copy of a partition whose entry has this version and hash.
