@@ -305,3 +305,13 @@ fn a_script_that_exceeds_a_nesting_limit_writes_nothing() {
         }
     });
 }
+
+#[test]
+fn a_restore_takes_an_expiry_time_that_only_redis_commands_can_set() {
+    run(async {
+        let (from, to) = (cluster(9, 3, &[]).await, cluster(10, 3, &[]).await);
+        assert_eq!(from.ask(0, "SET far 1 EXAT 1798761600000").await, "OK");
+        copy(&from, &to).await;
+        assert_eq!(to.ask(0, "PEXPIRETIME far").await, "253402300799999");
+    });
+}

@@ -14,7 +14,7 @@ use super::lines::Reader;
 use crate::client::{Ask, Client, Repeat};
 use crate::failure::{Exit, Failure};
 use crate::import::line::{One, Pair};
-use crate::import::send::put;
+use crate::import::send::{EXPIRES_MAX_MS, put};
 use crate::now_ms;
 use crate::values::path;
 
@@ -93,6 +93,9 @@ impl Sender<'_> {
                 if value.expires_ms.is_some_and(|at| at <= now_ms()) {
                     continue;
                 }
+                // Redis commands can set a later one, as by milliseconds in the place of seconds.
+                let expires_ms = value.expires_ms.map(|at| at.min(EXPIRES_MAX_MS));
+                let value = One { expires_ms, ..value };
                 kept = true;
                 if value.bytes.len() > ALONE_BYTES {
                     // Batches are not polled meanwhile, and would run into their deadlines.
@@ -170,8 +173,10 @@ impl Sender<'_> {
             if !(passing || lags) || Instant::now() + PAUSE >= until {
                 let exit = if passing { Exit::Unavailable } else { Exit::Error };
                 let next = told.hint.unwrap_or_else(|| "see `kvasir status`".to_owned());
-                let message =
-                    format!("a key could not be restored: {} ({})", told.detail, told.status);
+                let key = items.last().and_then(|item| BASE64_STANDARD.decode(&item.key_b64).ok());
+                let key = String::from_utf8_lossy(key.as_deref().unwrap_or_default());
+                let Told { detail, status, .. } = told;
+                let message = format!("the key {key:?} could not be restored: {detail} ({status})");
                 let next = next.trim_end_matches('.');
                 let resume = if passing { "; the same command resumes the restore" } else { "" };
                 return Err(Failure::new(exit, message, format!("{next}{resume}")));

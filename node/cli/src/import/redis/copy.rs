@@ -18,7 +18,7 @@ use super::state::{START, State};
 use crate::failure::{Exit, Failure};
 use crate::import::line::One;
 use crate::import::report::Report;
-use crate::import::send::{SAVE_EVERY, Sender, TICK, WINDOW_BYTES};
+use crate::import::send::{EXPIRES_MAX_MS, SAVE_EVERY, Sender, TICK, WINDOW_BYTES};
 use crate::progress::Progress;
 use crate::{now_ms, state_file};
 
@@ -26,8 +26,6 @@ use crate::{now_ms, state_file};
 const WINDOW_PAGES: usize = 16;
 /// The source is read while fewer keys than this wait to be sent.
 const QUEUE_KEYS: usize = 1_000;
-/// The end of the year 9999, which is the latest expiry time that a node takes.
-const EXPIRES_MAX_MS: u64 = 253_402_300_799_999;
 /// Refusals that concern one key. Any other would hit the next key too, and ends the import.
 const OF_ONE_KEY: [&str; 4] =
     ["value_too_large", "key_too_long", "uri_too_long", "too_many_siblings"];
