@@ -19,7 +19,10 @@ const UNKNOWN: &str = "unknown";
 
 /// Words of `ERR` replies, with the reason that they show. Replies of scripts arrive from other
 /// nodes as text, so there is no type to go by.
-const REASONS: [(&str, &str); 10] = [
+const REASONS: &[(&str, &str)] = &[
+    (" for several keys", "several_keys"),
+    ("cannot be changed with CONFIG", "unsupported"),
+    ("not allowed inside a transaction", "unsupported"),
     (" is not supported", "unsupported"),
     (" are not supported", "unsupported"),
     ("unknown command", "unsupported"),
@@ -29,8 +32,12 @@ const REASONS: [(&str, &str); 10] = [
     (" exceed", "limit"),
     (" is limited to ", "limit"),
     ("too many keys", "limit"),
+    ("a key must be", "limit"),
+    (SCRIPT_TOO_LONG, "limit"),
     ("takes too long", "limit"),
 ];
+
+const SCRIPT_TOO_LONG: &str = "ERR the script has ";
 
 /// A command and a reason.
 type Labels = (&'static str, &'static str);
@@ -62,7 +69,11 @@ impl Refusals {
             table::find(name).map(|command| command.name).or_else(|| unsupported::name(name));
         let command = known.unwrap_or(UNKNOWN);
         // A script's own error, such as "rate limit exceeded", is none of Kvasir's.
-        let is_kvasirs = || reply.contains("nothing was written") || reply.contains(". try: ");
+        let is_kvasirs = || {
+            ["nothing was written", ". try: ", SCRIPT_TOO_LONG]
+                .iter()
+                .any(|words| reply.contains(words))
+        };
         if command.starts_with("eval") && !is_kvasirs() {
             return;
         }
