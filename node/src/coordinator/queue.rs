@@ -66,6 +66,7 @@ pub(super) struct Turn {
 }
 
 /// An item of a queue.
+#[expect(clippy::large_enum_variant, reason = "the large variant is the usual one")]
 pub(super) enum Waiter {
     Job(Job),
     Turn(oneshot::Sender<Turn>),

@@ -256,6 +256,8 @@ fn all_batches_of_a_partition_wait_at_the_same_time() {
                 .expect("replies");
         }
         sleep(Duration::from_secs(60 + 5 * 30)).await;
+        assert_eq!(total(&sim, 3, "stripped_total").await, 3 * LONG_KEYS);
+        sleep(Duration::from_secs(5 * 30)).await;
         assert_eq!(total(&sim, 3, "erased_total").await, 3 * LONG_KEYS);
     });
 }

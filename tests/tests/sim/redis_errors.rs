@@ -3,7 +3,8 @@
 use hyper::Method;
 use kvasir_tests::sim::run;
 
-use crate::database::{Database, wait};
+use crate::database::{Database, text, wait};
+use crate::redis::said;
 use crate::redis_order::cluster;
 
 async fn replies(database: &Database, commands: &str) -> Vec<String> {
@@ -82,6 +83,17 @@ fn watch_that_failed_discards_its_transaction() {
             let [.., exec, value] = &replies[..] else { panic!("{replies:?}") };
             assert!(exec.starts_with("-EXECABORT") && value.is_empty(), "{watch}: {replies:?}");
         }
+        // Once the client has seen the error, only a transaction on those keys can be meant.
+        for (key, expected) in [("b", "-EXECABORT"), ("c", "OK")] {
+            let client = database.redis_client(std::time::Duration::from_secs(60));
+            let mut last = String::new();
+            for command in ["WATCH a b", "MULTI", &format!("SET {key} 1"), "EXEC"] {
+                last = text(&said(&client, 0, command).await);
+            }
+            assert!(last.starts_with(expected), "{key}: {last}");
+        }
+        let pipelined = replies(&database, "WATCH a b; MULTI; SET c 1; EXEC").await;
+        assert!(pipelined[3].starts_with("-EXECABORT"), "{pipelined:?}");
         for end in ["UNWATCH", "MULTI; DISCARD", "MULTI; EXEC", "RESET"] {
             let replies =
                 replies(&database, &format!("WATCH a b; {end}; MULTI; SET a 1; EXEC")).await;
@@ -98,7 +110,7 @@ fn refusals_are_counted_by_command_and_reason() {
         for (commands, command, reason) in [
             ("ZADD z 1 a", "zadd", "unsupported"),
             ("MULTI; LPUSH l a; EXEC", "lpush", "unsupported"),
-            ("MULTI; MSETNX a 1 b 2; EXEC", "msetnx", "unsupported"),
+            ("MULTI; MSETNX a 1 b 2; EXEC", "msetnx", "several_keys"),
             ("NOSUCH a", "unknown", "unsupported"),
             ("EVAL return(1) 2 a b", "eval", "several_keys"),
             ("WATCH a b", "watch", "several_keys"),
@@ -107,6 +119,8 @@ fn refusals_are_counted_by_command_and_reason() {
             ("EVAL while(true)do\tend 0", "eval", "limit"),
             ("SUBSCRIBE __keyevent@0__:expired", "subscribe", "unsupported"),
             ("PSUBSCRIBE __key*__:*", "psubscribe", "unsupported"),
+            ("SET  1", "set", "limit"),
+            ("CONFIG SET maxmemory 1", "config", "unsupported"),
             (&large, "sadd", "limit"),
         ] {
             let name = format!(r#"{{command="{command}",reason="{reason}"}}"#);

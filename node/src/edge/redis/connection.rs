@@ -133,6 +133,9 @@ impl<'a, C: Coordinator + 'static, S: AsyncRead + AsyncWrite + Unpin> Connection
                 continue;
             }
             let is_idle = self.flushed && self.input.is_empty() && !self.reader.is_amid();
+            if is_idle {
+                self.session.caught_up();
+            }
             let is_over = !matches!(self.mode, Mode::Serving) && is_idle;
             if is_over || (self.flushed && (self.input_ended || matches!(self.mode, Mode::Closing)))
             {

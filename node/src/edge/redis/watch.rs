@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kvasir_core::version::{Only, Step, What};
 
 use super::codec::Answer;
-use super::command::{Planned, Understood, one};
+use super::command::{Planned, Understood, is_key, one};
 use crate::coordinator::Few;
 
 /// The key that a connection watches.
@@ -14,12 +14,47 @@ pub struct Watch {
     pub fingerprint: Bytes,
 }
 
-/// What the `WATCH` commands that failed on a connection were for.
-#[derive(PartialEq)]
-pub enum FailedWatch {
-    /// A key of a database. Watching it successfully makes up for the failure.
-    Key(u8, Bytes),
-    SeveralKeys,
+/// Most keys of failed `WATCH` commands that a connection remembers.
+const FAILED_KEYS_MAX: usize = 16;
+
+/// The `WATCH` commands that have failed on a connection since its last transaction.
+///
+/// Their transaction must not run without its condition, but a connection that went back to its pool
+/// after the error must stay usable. So a transaction counts as theirs if it was sent with them, or
+/// uses one of their keys.
+#[derive(Default)]
+pub struct FailedWatches {
+    /// With their databases.
+    keys: Vec<(u8, Bytes)>,
+    /// There were too many to remember.
+    overflowed: bool,
+    /// The client may not have seen the error yet.
+    pub is_recent: bool,
+}
+
+impl FailedWatches {
+    pub fn add(&mut self, database: u8, keys: &[Bytes]) {
+        self.is_recent = true;
+        for key in keys {
+            self.remove(database, key);
+            match self.keys.len() < FAILED_KEYS_MAX && is_key(key) {
+                true => self.keys.push((database, Bytes::copy_from_slice(key))),
+                false => self.overflowed |= is_key(key),
+            }
+        }
+    }
+
+    /// The key is watched after all.
+    pub fn remove(&mut self, database: u8, key: &Bytes) {
+        self.keys.retain(|failed| (failed.0, &failed.1) != (database, key));
+    }
+
+    /// Whether a transaction on these keys must be discarded. `is_watched` if another key is watched.
+    pub fn discard<'a>(&self, mut keys: impl Iterator<Item = &'a Bytes>, is_watched: bool) -> bool {
+        let has_failed = |key: &Bytes| self.keys.iter().any(|failed| failed.1 == *key);
+        self.overflowed
+            || (!self.keys.is_empty() && (self.is_recent || is_watched || keys.any(has_failed)))
+    }
 }
 
 /// The refusal of a second key.

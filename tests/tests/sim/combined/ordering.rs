@@ -61,7 +61,7 @@ async fn add_under_lock(phase: &Phase<'_>) {
 async fn publish(phase: &Phase<'_>) {
     let (subject, client) = (phase.subject("pair"), &phase.client);
     let (item, flag) = (format!("{subject}item"), format!("{subject}flag"));
-    let any = || phase.pick(&phase.pick(&[&PLAIN[..], &LEASED, &ATOMIC])[..]);
+    let any = || phase.pick(phase.pick(&[&PLAIN[..], &LEASED, &ATOMIC]));
     // Under faults only an atomic read is sure to see a write, and only an atomic one.
     let (write, read) = match phase.is_healthy() {
         true => (any(), format!("EXISTS {item}")),

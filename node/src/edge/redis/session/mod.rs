@@ -21,7 +21,7 @@ use super::run::Port;
 use super::script::QueuedScripts;
 use super::stats::{PipelineStats, key_operation, session_operation};
 use super::table::{Command, Run, find};
-use super::watch::{FailedWatch, Watch};
+use super::watch::{FailedWatches, Watch};
 use super::{info, reply_limits, unsupported};
 use crate::coordinator::Coordinator;
 use crate::edge::http::body::Taken;
@@ -55,6 +55,11 @@ impl Queued {
         }
     }
 
+    fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        let steps = if let Self::Keys(_, planned) = self { &planned.steps[..] } else { &[] };
+        steps.iter().map(|(key, _)| key)
+    }
+
     fn name(&self) -> &'static str {
         match self {
             Self::Keys(name, _) | Self::Wrong(name, _) => name,
@@ -77,9 +82,7 @@ pub struct Session {
     void: bool,
     queued_scripts: QueuedScripts,
     watch: Option<Watch>,
-    /// Of a `WATCH` that failed. Its client may have sent the transaction already, which must not
-    /// run without its condition.
-    failed_watch: Option<FailedWatch>,
+    failed_watches: FailedWatches,
     /// While it has subscriptions.
     pub subscriber: Option<Subscriber>,
     /// The connection is to be closed.
@@ -109,7 +112,7 @@ impl Session {
             void: false,
             queued_scripts: QueuedScripts::default(),
             watch: None,
-            failed_watch: None,
+            failed_watches: FailedWatches::default(),
             subscriber: None,
             ends: false,
         }

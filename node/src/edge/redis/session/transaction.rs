@@ -11,7 +11,7 @@ use super::super::reply_limits;
 use super::super::run::{Port, bucket};
 use super::super::script::QueuedScripts;
 use super::super::stats::PipelineStats;
-use super::super::watch::{self, FailedWatch, Watch};
+use super::super::watch::{self, FailedWatches, Watch};
 use super::{Queued, Session, error};
 use crate::backpressure::Unread;
 use crate::coordinator::Coordinator;
@@ -70,15 +70,10 @@ impl Session {
             return Err(error("ERR WATCH inside MULTI is not allowed"));
         }
         let watched = self.start_watch(port, keys).await;
-        let this = match keys.iter().all(|key| *key == keys[0]) {
-            true => FailedWatch::Key(self.database, Bytes::copy_from_slice(&keys[0])),
-            false => FailedWatch::SeveralKeys,
-        };
-        self.failed_watch = match (self.failed_watch.take().filter(|old| *old != this), &watched) {
-            (earlier, Ok(_)) => earlier,
-            (None, Err(_)) => Some(this),
-            (Some(_), Err(_)) => Some(FailedWatch::SeveralKeys),
-        };
+        match watched {
+            Ok(_) => self.failed_watches.remove(self.database, &keys[0]),
+            Err(_) => self.failed_watches.add(self.database, keys),
+        }
         watched
     }
 
@@ -106,8 +101,13 @@ impl Session {
         Ok(Answer::OK)
     }
 
+    /// Notes that all commands that have arrived are answered.
+    pub fn caught_up(&mut self) {
+        self.failed_watches.is_recent &= self.queue.is_some();
+    }
+
     pub(super) fn unwatch(&mut self) -> Answer {
-        (self.watch, self.failed_watch) = (None, None);
+        (self.watch, self.failed_watches) = (None, FailedWatches::default());
         Answer::OK
     }
 
@@ -118,7 +118,7 @@ impl Session {
         stats: &mut PipelineStats<'_>,
     ) -> Answer {
         let Some(queue) = self.take_queue() else { return error("ERR EXEC without MULTI") };
-        let (watch, failed_watch) = (self.watch.take(), self.failed_watch.take());
+        let (watch, failed_watches) = (self.watch.take(), std::mem::take(&mut self.failed_watches));
         if self.void {
             return error("EXECABORT Transaction discarded because of previous errors.");
         }
@@ -130,7 +130,7 @@ impl Session {
         };
         if watch.as_ref().is_some_and(|watch| !queue.iter().all(|queued| stays(watch, queued))) {
             return watch::second_key();
-        } else if failed_watch.is_some() {
+        } else if failed_watches.discard(queue.iter().flat_map(Queued::keys), watch.is_some()) {
             return error(WATCH_FAILED);
         }
         let labels = Vec::from_iter(queue.iter().map(|one| (one.name(), one.operation())));
