@@ -3,8 +3,8 @@
 use crate::readme::{readme, shell};
 use crate::setup::run;
 
-/// `fresh [SETTING...]` replaces the cluster by an empty one. `stuck_restore` leaves a restore that has begun to write: the
-/// node refuses the backup's large value.
+/// `fresh [SETTING...]` replaces the cluster by an empty one. `stuck_restore` leaves a restore that has begun to write: its
+/// user may lock buckets, but not write to them.
 const CLUSTER: &str = r#"
 free_ports
 start() { stop; kvasir serve --single-node --set redis.listen=127.0.0.1:$((BASE+1)) "$@" >log 2>&1 & ready; }
@@ -13,7 +13,11 @@ says() { "${@:2}" >said 2>&1 && grep -qF -- "$1" said || { echo "expected $*" >&
 redis() { exec 3<>/dev/tcp/127.0.0.1/$((BASE+1)); printf '%s\r\n' "$1" >&3; head -n 1 <&3; }
 fresh
 kvasir put orders a old; kvasir put people b a-rather-large-value
-stuck_restore() { fresh --set http.value_max_bytes=10B; fails abandon kvasir backup restore place; }
+echo "users: {locker: {tokens: [$(kvasir token new locker --out locker)], grants: [{bucket: '*', may: [read, admin]}]}}" >locker.yaml
+stuck_restore() {
+  KVASIR_ACCESS__FILE=locker.yaml KVASIR_TOKEN_FILE=locker fresh
+  fails abandon kvasir backup restore place --token-file locker; start
+}
 "#;
 
 fn with_cluster(script: &str) -> String {
