@@ -197,8 +197,8 @@ fn plain_value(record: &SiblingSet) -> Option<Dot> {
 impl Content {
     /// The steps that replace whatever a key holds with this.
     fn steps(&self) -> [Step; 3] {
-        // Without a TTL of its own, the key gets the default of its bucket.
-        let ttl = self.expires_ms.map_or(What::Look, |at_ms| What::Live(Until::Time(at_ms)));
+        // A persistent key must not get the default TTL of the bucket.
+        let ttl = What::Live(self.expires_ms.map_or(Until::Ever, Until::Time));
         [What::Delete, self.write.clone(), ttl].map(|what| step(what, false))
     }
 

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use hyper::Method;
 use kvasir_tests::sim::run;
 use tokio::time::sleep;
 
@@ -142,5 +143,22 @@ fn rename_that_stalls_never_replaces_a_newer_copy() {
             overtaken += usize::from(is_acknowledged);
         }
         assert!(overtaken > 20, "only {overtaken} were overtaken");
+    });
+}
+
+#[test]
+fn rename_and_copy_keep_a_key_persistent_in_a_bucket_with_a_default_ttl() {
+    run(async {
+        let database = cluster(1).await;
+        let changed = database.http(0, Method::PUT, "/v1/buckets/redis-0", r#"{"ttl": 900}"#).await;
+        assert_eq!(changed.status, 200);
+        sleep(Duration::from_secs(5)).await;
+        database.ask(0, "SET a v").await;
+        assert_eq!(database.ask(0, "PERSIST a").await, "1");
+        assert_eq!(database.ask(1, "RENAME a b").await, "OK");
+        assert_eq!(database.ask(2, "COPY b c").await, "1");
+        for key in ["b", "c"] {
+            assert_eq!(database.ask(3, &format!("TTL {key}")).await, "-1", "{key}");
+        }
     });
 }
