@@ -203,7 +203,7 @@ pub fn config(args: &[Bytes], value_max_bytes: usize) -> Answer {
             Answer::Error(super::unsupported::KEYSPACE_EVENTS.to_string())
         }
         (b"SET", _) => Answer::Error(
-            "ERR a node's configuration cannot be changed with CONFIG. try: kvasir config show"
+            "ERR a node's configuration cannot be changed with CONFIG. try: kvasir config check"
                 .to_string(),
         ),
         _ => Answer::Error("ERR unknown subcommand. Try CONFIG GET".to_string()),
