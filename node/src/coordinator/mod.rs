@@ -62,6 +62,7 @@ mod route;
 mod scan;
 mod script_cache;
 mod serial;
+mod shared_reads;
 mod state;
 mod steps;
 mod survey;

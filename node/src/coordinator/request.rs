@@ -19,6 +19,7 @@ use super::conditions::{Conditions, Tags};
 use super::error::RequestError;
 use super::transfer_request::{TransferError, TransferOutcome, TransferRequest};
 use crate::peer::ScriptRequest;
+use crate::time_slice;
 
 /// Most keys of a page.
 pub const PAGE_KEYS_MAX: usize = 10_000;
@@ -181,6 +182,10 @@ impl Responders {
     }
 }
 
+/// Past either, a set takes long enough to process that other clients would notice.
+const LARGE_SIBLINGS: usize = 256;
+const LARGE_BYTES: usize = 256 << 10;
+
 /// What a read found, merged over the replicas that answered.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GetOutcome {
@@ -206,6 +211,16 @@ impl GetOutcome {
         match self.showing {
             Showing::Siblings => self.set.view(self.now_ms),
             Showing::LastWriteWins => self.set.latest_view(self.now_ms),
+        }
+    }
+
+    /// Runs work that grows with the set. On a large one, it takes turns with the worker's other clients.
+    pub async fn process<T>(&self, deadline: Instant, work: impl FnOnce(&Self) -> T) -> T {
+        let siblings = self.set.siblings();
+        let bytes = || siblings.values().filter_map(|one| one.payload.value()).map(Bytes::len);
+        match siblings.len() > LARGE_SIBLINGS || bytes().sum::<usize>() > LARGE_BYTES {
+            true => Box::pin(time_slice::in_turn(deadline, || work(self))).await,
+            false => work(self),
         }
     }
 }

@@ -19,11 +19,15 @@ use super::{delete, put, serial, update};
 
 /// Plans and runs a read.
 pub(super) async fn get(worker: &Worker, get: GetRequest) -> Result<GetOutcome, RequestError> {
+    worker.shared_reads.get(&get, async || plan_get(worker, &get).await).await
+}
+
+async fn plan_get(worker: &Worker, get: &GetRequest) -> Result<GetOutcome, RequestError> {
     let plan = Rc::new(worker.plan(&get.bucket, &get.key)?);
-    match coordinate_get(worker, &plan, &get).await {
+    match coordinate_get(worker, &plan, get).await {
         // This node has left the cluster, or the bucket was cleared.
         Err(RequestError::Moved { .. }) => {
-            match Box::pin(request(worker, &KeyRequest::Get(get))).await? {
+            match Box::pin(request(worker, &KeyRequest::Get(get.clone()))).await? {
                 KeyOutcome::Get(outcome) => Ok(outcome),
                 _ => Err(RequestError::mismatch(false)),
             }

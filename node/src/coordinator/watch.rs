@@ -63,7 +63,8 @@ pub(super) async fn watch(
                 // An abbreviated token stands for the whole context that it was issued for.
                 seen.context.join(outcome.set.context());
             }
-            let is_news = match seen.judge(&outcome) {
+            let is_news = match outcome.process(request.get.deadline, |read| seen.judge(read)).await
+            {
                 News::Nothing => false,
                 News::Certain => true,
                 News::UnlessBehind => {

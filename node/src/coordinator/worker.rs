@@ -22,6 +22,7 @@ use super::plan::Plan;
 use super::queue::Queues;
 use super::request::Interpreter;
 use super::script_cache::ScriptCache;
+use super::shared_reads::SharedReads;
 use crate::batcher::Batcher;
 use crate::peer::{Answer, Peers, Refusal, Reply, Request};
 use crate::planted::{Bug, Planted};
@@ -50,6 +51,7 @@ pub struct Worker {
     /// Collects the messages for each peer.
     pub batcher: Rc<Batcher>,
     pub placements: Rc<RefCell<Placements>>,
+    pub shared_reads: Rc<SharedReads>,
     /// Shared by all workers.
     pub serial: Arc<Serial>,
     /// Shared by all workers.

@@ -112,6 +112,7 @@ pub(super) fn node(number: u8, document: Document, net: &MemoryNet) -> Handler {
         latencies: Rc::default(),
         batcher: Rc::default(),
         placements: Rc::default(),
+        shared_reads: Rc::default(),
         fetch: Rc::new(|_, _| {}),
         serial: Arc::new(serial(&replica)),
         interpreter: Rc::new(crate::edge::redis::lua::Lua::new(1_000, Arc::default())),

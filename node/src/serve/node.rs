@@ -570,6 +570,7 @@ fn new_coordinator(
         latencies: Rc::default(),
         batcher: Rc::default(),
         placements: Rc::default(),
+        shared_reads: Rc::default(),
         serial: shared.serial.clone(),
         watches: shared.watches.clone(),
         interpreter,

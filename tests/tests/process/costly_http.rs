@@ -4,11 +4,14 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use hyper::Method;
 use kvasir_core::version::collection::MEDIA_TYPE;
 use kvasir_tests::load::http::Ask;
 use kvasir_tests::process::{Cluster, run};
 use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 const MEMORY_MAX: u64 = 1 << 30;
 /// The target is 100 ms in a release build. This allows for a debug build on a busy machine.
@@ -90,19 +93,12 @@ async fn fill(cluster: &Cluster) {
     }
 }
 
-/// Sends a request, and returns the longest wait of another client meanwhile.
-async fn longest_wait(
-    cluster: &Cluster,
-    server: &str,
-    Case { name, ask, status }: Case,
-) -> Duration {
-    let (done, client, other) = (Cell::new(false), cluster.client(), Cluster::another_client());
+/// The longest wait of another client during `work`.
+async fn longest_wait(cluster: &Cluster, work: impl Future<Output = ()>) -> Duration {
+    let (done, other) = (Cell::new(false), Cluster::another_client());
     let costly = async {
-        let answer = client.ask(server, ask).await;
+        work.await;
         done.set(true);
-        let answer = answer.unwrap_or_else(|broken| panic!("{name}: {broken:?}"));
-        assert_eq!(answer.status, status, "{name}: {:.300}", answer.text());
-        assert!(answer.body.len() < 56 << 20, "{name}: {} bytes", answer.body.len());
     };
     let probing = async {
         let mut longest = Duration::ZERO;
@@ -134,9 +130,18 @@ async fn filled_node() -> Cluster {
     cluster
 }
 
-async fn check(cluster: &Cluster, server: &str, case: Case) {
-    let name = case.name;
-    let (wait, peak) = (longest_wait(cluster, server, case).await, peak_memory(cluster));
+async fn check(cluster: &Cluster, server: &str, Case { name, ask, status }: Case) {
+    let request = async {
+        let answer = cluster.client().ask(server, ask).await;
+        let answer = answer.unwrap_or_else(|broken| panic!("{name}: {broken:?}"));
+        assert_eq!(answer.status, status, "{name}: {:.300}", answer.text());
+        assert!(answer.body.len() < 56 << 20, "{name}: {} bytes", answer.body.len());
+    };
+    check_during(cluster, name, request).await;
+}
+
+async fn check_during(cluster: &Cluster, name: &str, work: impl Future<Output = ()>) {
+    let (wait, peak) = (longest_wait(cluster, work).await, peak_memory(cluster));
     println!("{name}: another client waited {wait:?}; peak memory {} MiB", peak >> 20);
     assert!(wait < WAIT_MAX && peak < MEMORY_MAX, "{name}");
 }
@@ -151,6 +156,27 @@ fn costly_http_and_admin_requests_stay_within_memory_and_stall_nobody() {
             for case in cases {
                 check(&cluster, server, case).await;
             }
+        }
+    });
+}
+
+#[test]
+#[ignore = "starts real nodes: tests/run slow"]
+fn costly_http_reads_of_one_key_by_many_clients_stay_within_memory_and_stall_nobody() {
+    run(async {
+        let cluster = filled_node().await;
+        let server = &cluster.nodes[0].http;
+        for path in ["/v1/kv/b/large", "/v1/kv/b/many", "/v1/kv/redis-0/set"] {
+            let request = format!("GET {path}?timeout=60s HTTP/1.1\r\nHost: {server}\r\n\r\n");
+            // Each client keeps its connection, and reads only the status.
+            let read = async |_| {
+                let (mut stream, mut line) = (TcpStream::connect(server).await.unwrap(), [0; 12]);
+                stream.write_all(request.as_bytes()).await.unwrap();
+                stream.read_exact(&mut line).await.unwrap();
+                assert!(matches!(&line[9..], b"200" | b"300" | b"503"), "{}", line.escape_ascii());
+                stream
+            };
+            check_during(&cluster, path, async { drop(join_all((0..200).map(read)).await) }).await;
         }
     });
 }

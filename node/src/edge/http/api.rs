@@ -419,11 +419,19 @@ impl<C: Coordinator + 'static> Api<C> {
         self.gate.may_tell()?;
         let _permit = self.gate.enter(ONE)?;
         let outcome = self.look(&request, false).await?;
-        let may_conflict = outcome.showing == Showing::Siblings && outcome.set.siblings().len() > 1;
-        if may_conflict && outcome.view().groups.len() > 1 {
-            self.stats.conflicts_shown.fetch_add(1, Relaxed);
-        }
-        Ok(get::answer(&outcome, &wishes))
+        let answer = |outcome: &GetOutcome| {
+            // Other responses may have used up the memory during the read.
+            self.gate.may_tell()?;
+            let has_several = outcome.set.siblings().len() > 1;
+            if outcome.showing == Showing::Siblings
+                && has_several
+                && outcome.view().groups.len() > 1
+            {
+                self.stats.conflicts_shown.fetch_add(1, Relaxed);
+            }
+            Ok(get::answer(outcome, &wishes))
+        };
+        outcome.process(request.deadline, answer).await
     }
 
     async fn watch(
@@ -443,8 +451,11 @@ impl<C: Coordinator + 'static> Api<C> {
         self.admit_key((&request.bucket, Action::Get, &request.query), headers, remote)?;
         match news.map_err(|error| write::problem(&error, false))? {
             WatchOutcome::Changed(outcome) => {
-                self.gate.may_tell()?;
-                Ok(get::answer(&outcome, &wishes))
+                let answer = |outcome: &GetOutcome| {
+                    self.gate.may_tell()?;
+                    Ok(get::answer(outcome, &wishes))
+                };
+                outcome.process(request.deadline, answer).await
             }
             WatchOutcome::Unchanged { responders, replicas } => {
                 Ok(watch::not_modified(headers, responders.owners, replicas))
