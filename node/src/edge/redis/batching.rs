@@ -1,7 +1,7 @@
 //! Groups the concurrent Redis commands of a worker's clients by key.
 //!
 //! The commands on one key are applied in order as one write, whichever client sent them, so a hot key costs one quorum
-//! round per batch. A client submits one wave at a time ([`super::order`]), and goes on as soon as its own keys are done.
+//! round per batch. A client submits one wave at a time (`order.rs`), and goes on as soon as its own keys are done.
 //! Only a client's atomic commands stay apart, so that the plain ones of others do not need a majority with them.
 //!
 //! A value counts towards the memory limit for unread replies as soon as it is read. At the limit,

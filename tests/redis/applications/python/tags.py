@@ -10,7 +10,7 @@ NAMES = [f"page:{number:0185}" for number in range(6000)]
 
 async def main(ports):
     writer, reader = Cache(), Cache()
-    for cache, port in zip((writer, reader), ports):
+    for cache, port in zip((writer, reader), ports, strict=False):
         cache.setup(f"redis://127.0.0.1:{port}", socket_timeout=10)
     for start in range(0, len(NAMES), 8):
         await asyncio.gather(*(writer.set(name, "old", expire=600, tags=["shop"]) for name in NAMES[start : start + 8]))
