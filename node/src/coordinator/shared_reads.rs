@@ -70,9 +70,13 @@ impl SharedReads {
         let number = begun.get() + 1;
         begun.set(number);
         let outcome = read().await?;
-        if running.available_permits() == 0 {
-            latest.replace(Some((number, Rc::new(outcome.clone()))));
-        }
+        let share = |outcome: &GetOutcome| {
+            if running.available_permits() == 0 {
+                latest.replace(Some((number, Rc::new(outcome.clone()))));
+            }
+        };
+        // A read from memory never waits. Keeping the permit until its turn stops all others from decoding a copy meanwhile.
+        outcome.process(get.deadline, share).await;
         Ok(outcome)
     }
 
