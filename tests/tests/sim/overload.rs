@@ -107,7 +107,8 @@ fn three_times_what_a_cluster_can_do_leaves_it_doing_what_it_can() {
             println!("  {from:2} s: {part}");
             assert!(part.good >= 0.8 * peak, "{:.0} of {peak:.0}/s", part.good);
         }
-        assert!(during.refused as f64 > peak * 60.0, "most of it is told so");
+        // Batching and shared reads carry about twice the peak of clients that wait for each response.
+        assert!(during.refused as f64 > 0.5 * peak * 60.0, "the excess is refused: {during}");
         assert_eq!(during.not_sent, 0, "connections are left");
         assert!((during.failed + during.late) as f64 <= 0.01 * 60.0 * during.offered, "{during}");
 
