@@ -1,4 +1,4 @@
-//! More load than a cluster can carry, in virtual time: nodes whose work costs time are asked for three times what
+//! More load than a cluster can carry, in virtual time: nodes whose work costs time are asked for four times what
 //! they can do, for a minute, by clients that do not wait for each other. They go on doing what they can, say so to
 //! the rest, stay within their bounds, and are as before soon afterwards. Without admission such a load ends all
 //! service: that is what the bounds are for.
@@ -84,7 +84,7 @@ async fn cluster(seed: u64, sets: &[&str]) -> Rc<Sim> {
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn three_times_what_a_cluster_can_do_leaves_it_doing_what_it_can() {
+fn four_times_what_a_cluster_can_do_leaves_it_doing_what_it_can() {
     run(async {
         // A round of anti-entropy raises the p99, and would fall into only one of the two periods that are compared.
         let sim = cluster(91, &["http.requests_max=128", "repair.interval=1h"]).await;
@@ -98,17 +98,16 @@ fn three_times_what_a_cluster_can_do_leaves_it_doing_what_it_can() {
         let before = Metrics::all(&before, (10 * SECOND, 40 * SECOND));
         println!("peak {peak:.0}/s; at half of it: {before}");
 
-        let storm = Rate { per_s: 3.0 * peak, lasts: 60 * SECOND };
+        let storm = Rate { per_s: 4.0 * peak, lasts: 60 * SECOND };
         let shots = volley.fire(100_000, storm, client).await;
         let during = Metrics::all(&shots, (Duration::ZERO, 60 * SECOND));
-        println!("at three times the peak: {during}");
+        println!("at four times the peak: {during}");
         for from in (0..60).step_by(10) {
             let part = Metrics::all(&shots, (from * SECOND, (from + 10) * SECOND));
             println!("  {from:2} s: {part}");
             assert!(part.good >= 0.8 * peak, "{:.0} of {peak:.0}/s", part.good);
         }
-        // Batching and shared reads carry about twice the peak of clients that wait for each response.
-        assert!(during.refused as f64 > 0.5 * peak * 60.0, "the excess is refused: {during}");
+        assert!(during.refused as f64 > peak * 60.0, "most of it is told so");
         assert_eq!(during.not_sent, 0, "connections are left");
         assert!((during.failed + during.late) as f64 <= 0.01 * 60.0 * during.offered, "{during}");
 
