@@ -66,7 +66,7 @@ async fn write_with_ttl(phase: &Phase<'_>) {
     }
 }
 
-/// An expired key begins anew, with any type, and a new TTL uncovers nothing of the old value.
+/// An expired key can be recreated with any type, and a new TTL never exposes the old value.
 async fn reuse(phase: &Phase<'_>, key: String) {
     let (write, field, value) = phase.pick(&[
         ("INCRBY # 5", "", "5"),
