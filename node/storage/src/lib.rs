@@ -41,8 +41,8 @@ pub use observer::{NoObserver, Observer};
 pub use options::StoreOptions;
 pub use stats::StoreStats;
 pub use store::{
-    Applied, Change, Checkpoint, Chunk, Durability, LostRange, Recovery, Salvaged, Snapshot, Store,
-    salvage,
+    Applied, Change, Checkpoint, Chunk, Durability, Interrupted, LostRange, Recovery, Salvaged,
+    Snapshot, Store, SweepEntry, Sweeper, Swept, salvage,
 };
 pub use table::Compression;
 pub use ticket::{Abandon, Completer, Ticket};

@@ -17,6 +17,7 @@ mod read;
 pub(crate) mod recovery;
 mod salvage;
 mod scrub;
+mod sweep;
 mod update;
 mod write_throttle;
 
@@ -30,6 +31,7 @@ pub use quarantine::LostRange;
 pub use read::{Chunk, Snapshot};
 pub use recovery::Recovery;
 pub use salvage::{Salvaged, salvage};
+pub use sweep::{Interrupted, SweepEntry, Sweeper, Swept};
 pub use update::{Applied, Change};
 
 use crate::disk::Disk;
@@ -186,6 +188,25 @@ impl Store {
         max_bytes: usize,
     ) -> Ticket<Result<Chunk, ReadError>> {
         self.engine.scan(snapshot, from, to, max_entries, max_bytes)
+    }
+
+    /// A piece of a scan that may change what it finds, without a lookup for each key. The sweeper
+    /// runs on a reader. The piece ends after about so many entries and bytes, but never within the
+    /// keys of its first hash; it also ends while the store has no room for writes.
+    pub fn sweep<S: Sweeper>(
+        &self,
+        snapshot: Snapshot,
+        range: (TableKey, Option<TableKey>),
+        (max_entries, max_bytes): (usize, usize),
+        sweeper: S,
+    ) -> Ticket<Result<Swept<S>, WriteError>> {
+        self.engine.sweep_piece(snapshot, range, (max_entries, max_bytes), sweeper)
+    }
+
+    /// The sequence number of the last change so far, and a ticket that is ready when all changes
+    /// up to it are synced. Later changes have higher numbers until the store is opened again.
+    pub fn sync(&self) -> (u64, Ticket<Result<(), WriteError>>) {
+        self.engine.sync()
     }
 
     /// Makes a copy of the store in a directory of the same file system, by hard links: everything applied

@@ -5,7 +5,7 @@ use crate::error::ReadError;
 use crate::key::{BucketHash, TableKey};
 use crate::locks::exclusive;
 use crate::maintenance::{Lane, Maintenance};
-use crate::memtable::Version;
+use crate::memtable::{Memtable, Version};
 use crate::merge::{Merge, Run};
 use crate::table::ReadMode;
 use crate::ticket::Ticket;
@@ -17,6 +17,8 @@ use std::sync::Arc;
 const SHORT_SCAN_ENTRIES: usize = 128;
 /// See [`SHORT_SCAN_ENTRIES`].
 const SHORT_SCAN_BYTES: usize = 64 << 10;
+
+type Versioned = Result<(TableKey, Version), ReadError>;
 
 /// A piece of a scan.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -191,7 +193,12 @@ impl Drop for Place {
     }
 }
 
-fn in_memory(state: &State, key: &TableKey) -> Option<Version> {
+/// A key with memory of its own: one from a table shares the block that it was read from.
+pub(super) fn copied(key: &TableKey) -> Result<TableKey, ReadError> {
+    TableKey::from_encoded(Bytes::copy_from_slice(key.as_bytes())).map_err(|_| ReadError::Abandoned)
+}
+
+pub(super) fn in_memory(state: &State, key: &TableKey) -> Option<Version> {
     // In a store that is only read the memtable is empty, and its buckets would cost a cache miss each time.
     if !state.active.is_empty()
         && let Some(version) = state.active.get(key)
@@ -209,13 +216,23 @@ impl Snapshot {
         self
     }
 
-    fn chunk(
-        &self,
-        (from, to): (&TableKey, Option<&TableKey>),
-        max_entries: usize,
-        max_bytes: usize,
+    /// The memtable that took the writes at the time.
+    pub(super) fn active(&self) -> Option<&Arc<Memtable>> {
+        self.state.as_ref().map(|state| &state.active)
+    }
+
+    /// Whether it shows this key's bucket.
+    pub(super) fn shows(&self, key: &TableKey) -> bool {
+        self.bucket.as_ref().is_none_or(|bucket| bucket == key.bucket())
+    }
+
+    /// The newest version of each key in a range, erased ones included. They end early at a lost
+    /// range, whose beginning is returned too.
+    pub(super) fn versions<'a>(
+        &'a self,
+        (from, to): (&TableKey, Option<&'a TableKey>),
         mode: ReadMode,
-    ) -> Result<Chunk, ReadError> {
+    ) -> Result<(impl Iterator<Item = Versioned> + use<'a>, Option<TableKey>), ReadError> {
         let state = self.state.as_ref().ok_or(ReadError::Abandoned)?;
         let frozen = state.frozen.iter().map(|frozen| &frozen.memtable);
         let memtables = std::iter::once(&state.active).chain(frozen);
@@ -238,24 +255,38 @@ impl Snapshot {
         if lost.is_some_and(|span| span.from <= from.encoded()) {
             return Err(ReadError::Lost);
         }
-        let (mut chunk, mut bytes) = (Chunk { entries: Vec::new(), next: None }, 0);
         let lost = lost.map(|span| TableKey::first_from(&span.from));
-        for item in Merge::new(runs).newest(self.sequence) {
+        let end = lost.iter().chain(to).min().cloned();
+        let versions = Merge::new(runs).newest(self.sequence).map(|item| {
             let (key, version) = item?;
             let key = TableKey::from_encoded(key).map_err(|_| ReadError::Abandoned)?;
-            if to.is_some_and(|to| key >= *to) || lost.as_ref().is_some_and(|lost| key >= *lost) {
-                break;
-            }
+            let version = ranges.after_drops(key.as_bytes(), version);
+            Ok((key, version))
+        });
+        let is_past = move |key: &TableKey| end.as_ref().is_some_and(|end| key >= end);
+        let is_inside = move |item: &Versioned| !item.as_ref().is_ok_and(|(key, _)| is_past(key));
+        Ok((versions.take_while(is_inside), lost))
+    }
+
+    fn chunk(
+        &self,
+        range: (&TableKey, Option<&TableKey>),
+        max_entries: usize,
+        max_bytes: usize,
+        mode: ReadMode,
+    ) -> Result<Chunk, ReadError> {
+        let (versions, lost) = self.versions(range, mode)?;
+        let (mut chunk, mut bytes) = (Chunk { entries: Vec::new(), next: None }, 0);
+        for item in versions {
+            let (key, version) = item?;
             if chunk.entries.len() >= max_entries || (bytes >= max_bytes && bytes > 0) {
-                // Memory of its own: a key from a table shares the block that it was read from.
-                let key = Bytes::copy_from_slice(key.as_bytes());
-                chunk.next = Some(TableKey::from_encoded(key).map_err(|_| ReadError::Abandoned)?);
+                chunk.next = Some(copied(&key)?);
                 return Ok(chunk);
             }
             bytes += key.as_bytes().len();
-            if let Some(value) = ranges.after_drops(key.as_bytes(), version).value {
+            if let Some(value) = version.value {
                 bytes += value.len();
-                if self.bucket.as_ref().is_none_or(|bucket| bucket == key.bucket()) {
+                if self.shows(&key) {
                     chunk.entries.push((key, value));
                 }
             }
@@ -270,7 +301,6 @@ impl Snapshot {
 mod tests {
     use super::*;
     use crate::maintenance::{Job, Manual};
-    use crate::memtable::Memtable;
     use crate::{MemoryDisk, NoObserver, Store, StoreOptions};
     use std::sync::Weak;
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

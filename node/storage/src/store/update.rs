@@ -193,7 +193,7 @@ impl Engine {
         }
     }
 
-    fn admission(&self) -> Admission {
+    pub(super) fn admission(&self) -> Admission {
         let state = self.state.load();
         let level0 = state.levels.level0();
         // It must not hold the store up for ever: who is let in writes the log, and so learns what the disk
@@ -305,7 +305,7 @@ impl Engine {
     /// Runs the closure of an update and applies its change to a key whose turn the caller holds and
     /// whose newest version was `old` when it was looked up. The gate is held over both: a range drop
     /// that came in between has taken the old value away, and none comes before the change is applied.
-    fn apply<T>(
+    pub(super) fn apply<T>(
         self: &Arc<Self>,
         key: &TableKey,
         old: Version,
@@ -380,7 +380,7 @@ impl Engine {
         patch::between((base.sequence, &base.value?), new)
     }
 
-    fn freeze_if_full(self: &Arc<Self>) {
+    pub(super) fn freeze_if_full(self: &Arc<Self>) {
         if self.state.load().active.bytes() >= self.options.memtable_bytes {
             self.work_if_due();
         }

@@ -20,6 +20,7 @@ mod recurring;
 mod salvage;
 mod scrub;
 mod stuck;
+mod sweep;
 mod unreadable;
 
 use super::*;
