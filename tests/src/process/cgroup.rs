@@ -58,6 +58,13 @@ impl Group {
         Ok(group)
     }
 
+    /// Limits the memory of a running process, if this user may.
+    pub fn limit_process(pid: u32, bytes: u64) -> Option<Self> {
+        let group = Self::memory(&pid.to_string(), bytes);
+        let group = group.and_then(|group| group.add(pid).map(|()| group));
+        group.inspect_err(|Missing(why)| println!("memory is not limited: {why}")).ok()
+    }
+
     /// A group whose writes to the device that holds `path` are slow.
     ///
     /// # Errors

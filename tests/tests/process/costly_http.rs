@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use hyper::Method;
 use kvasir_core::version::collection::MEDIA_TYPE;
 use kvasir_tests::load::http::Ask;
+use kvasir_tests::process::cgroup::Group;
 use kvasir_tests::process::{Cluster, run};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -124,10 +125,11 @@ fn peak_memory(cluster: &Cluster) -> u64 {
         << 10
 }
 
-async fn filled_node() -> Cluster {
+async fn filled_node() -> (Cluster, Option<Group>) {
     let cluster = Cluster::formed(1, 1, &["workers.count=1", "http.value_max_bytes=16MiB"]).await;
+    let limit = Group::limit_process(cluster.pid(0), MEMORY_MAX);
     fill(&cluster).await;
-    cluster
+    (cluster, limit)
 }
 
 async fn check(cluster: &Cluster, server: &str, Case { name, ask, status }: Case) {
@@ -150,7 +152,7 @@ async fn check_during(cluster: &Cluster, name: &str, work: impl Future<Output = 
 #[ignore = "starts real nodes: tests/run slow"]
 fn costly_http_and_admin_requests_stay_within_memory_and_stall_nobody() {
     run(async {
-        let cluster = filled_node().await;
+        let (cluster, _limit) = filled_node().await;
         let node = &cluster.nodes[0];
         for (server, cases) in [(&node.http, client_cases()), (&node.admin, admin_cases())] {
             for case in cases {
@@ -164,7 +166,7 @@ fn costly_http_and_admin_requests_stay_within_memory_and_stall_nobody() {
 #[ignore = "starts real nodes: tests/run slow"]
 fn costly_http_reads_of_one_key_by_many_clients_stay_within_memory_and_stall_nobody() {
     run(async {
-        let cluster = filled_node().await;
+        let (cluster, _limit) = filled_node().await;
         let server = &cluster.nodes[0].http;
         for path in ["/v1/kv/b/large", "/v1/kv/b/many", "/v1/kv/redis-0/set"] {
             let request = format!("GET {path}?timeout=60s HTTP/1.1\r\nHost: {server}\r\n\r\n");
@@ -186,7 +188,7 @@ fn costly_http_reads_of_one_key_by_many_clients_stay_within_memory_and_stall_nob
 #[ignore = "starts real nodes: tests/run slow"]
 fn costly_http_writes_beside_a_large_sibling_stay_within_memory_and_stall_nobody() {
     run(async {
-        let cluster = filled_node().await;
+        let (cluster, _limit) = filled_node().await;
         let writes = repeated(r#"{"op":"put","bucket":"b","key":"large","value":""}"#, 1_000);
         let batch = case("writes to a large key", (Method::POST, "/v1/batch"), writes, 200);
         check(&cluster, &cluster.nodes[0].http, batch).await;

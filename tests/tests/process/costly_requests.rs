@@ -1,8 +1,8 @@
 //! Redis requests that multiply work or memory: each is answered or refused, the node stays within
 //! 1 GiB, and another client of the same worker is served meanwhile.
 //!
-//! The memory is checked as the peak of the process, since a control group needs root. The other
-//! client's wait is checked in the worker's processor time, which a busy machine does not stretch.
+//! The memory is checked as the peak of the process, and as root a control group enforces it too. The
+//! other client's wait is checked in the worker's processor time, which a busy machine does not stretch.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kvasir_tests::load::resp::Reply;
 use kvasir_tests::load::{RedisClient, TcpDial};
+use kvasir_tests::process::cgroup::Group;
 use kvasir_tests::process::{Cluster, PATIENCE, run};
 
 const MEMORY_MAX: u64 = 1 << 30;
@@ -41,6 +42,7 @@ fn transaction(commands: Vec<Command>) -> Vec<Command> {
 
 struct Node {
     pid: u32,
+    _limit: Option<Group>,
     server: String,
     client: RedisClient,
     other: RedisClient,
@@ -49,7 +51,14 @@ struct Node {
 impl Node {
     fn of(cluster: &Cluster) -> Self {
         let [client, other] = [(); 2].map(|()| RedisClient::new(Rc::new(TcpDial), PATIENCE));
-        Self { pid: cluster.pid(0), server: cluster.redis_servers().remove(0), client, other }
+        let _limit = Group::limit_process(cluster.pid(0), MEMORY_MAX);
+        Self {
+            pid: cluster.pid(0),
+            _limit,
+            server: cluster.redis_servers().remove(0),
+            client,
+            other,
+        }
     }
 
     /// Of its busiest thread.
