@@ -230,11 +230,11 @@ reclaim:
   # nodes.
   generation: 1m
   # Minimum age of a tombstone before it can be reclaimed.
-  min_age: 1h
-  # Pause between tombstone scans of the partitions that this node leads.
-  pause: 10m
-  # Bytes per second that the tombstone scan reads, not counting what it reclaims. With 0,
-  # tombstones are never reclaimed.
+  min_age: 10m
+  # Minimum time between two tombstone scans of a partition.
+  pause: 5m
+  # Bytes per second that the tombstone scans led by this node read on each owner. There is no
+  # limit while a quarter of the data is dead. With 0, tombstones are never reclaimed.
   rate: 8MiB
 
 # Worker threads that serve requests.

@@ -50,8 +50,8 @@ pub enum Bug {
     IgnorePromises,
     /// A batch of atomic requests is run again though an earlier attempt was chosen.
     IgnoreReceipts,
-    /// An expired record is erased without becoming a plain tombstone first.
-    EraseExpired,
+    /// Plain writes carry no timeline, as before 0.8.
+    NoTimeline,
 }
 
 /// What a test changed in this node, if anything.

@@ -196,7 +196,7 @@ spec:
           annotations:
             summary: 'the disk of {{ "{{ $labels.pod }}" }} is full'
             description: 'New values are stored only on the other nodes, with one replica fewer. Raise `spec.storage.size` or add nodes; the missing replicas are then repaired automatically.'
-        # The backlog rises with each scan and falls when its batches are erased, so its hourly minimum is compared.
+        # The backlog falls with each scan and rises in between, so its hourly minimum is compared.
         - alert: KvasirReclaimBacklogGrowing
           expr: |-
             min_over_time(sum(kvasir_reclaim_backlog_bytes{ {{- $series }}})[1h:1m]) - min_over_time(sum(kvasir_reclaim_backlog_bytes{ {{- $series }}})[1h:1m] offset 1h) > 64 * 1024 * 1024
@@ -206,7 +206,7 @@ spec:
             cluster: {{ $cluster | quote }}
           annotations:
             summary: 'deleted and expired keys of {{ $cluster }} accumulate faster than they are erased'
-            description: '`kvasir status` names any member that blocks reclaim: bring it back or replace it. Otherwise shorten `reclaim.generation` on all nodes, or add nodes.'
+            description: '`kvasir status` names any member that blocks reclaim: bring it back or replace it. If it says that writes are delayed, write less or add nodes.'
         - alert: KvasirBackgroundErrors
           expr: |-
             sum by (pod) (increase(kvasir_storage_background_errors_total{ {{- $series }}}[15m])) > 0

@@ -453,10 +453,10 @@ pub struct ReclaimConfig {
     pub generation: Duration,
     /// Minimum age of a tombstone before it can be reclaimed.
     pub min_age: Duration,
-    /// Pause between tombstone scans of the partitions that this node leads.
+    /// Minimum time between two tombstone scans of a partition.
     pub pause: Duration,
-    /// Bytes per second that the tombstone scan reads, not counting what it reclaims. With 0,
-    /// tombstones are never reclaimed.
+    /// Bytes per second that the tombstone scans led by this node read on each owner. There is no
+    /// limit while a quarter of the data is dead. With 0, tombstones are never reclaimed.
     pub rate: Size,
 }
 
@@ -464,8 +464,8 @@ impl Default for ReclaimConfig {
     fn default() -> Self {
         Self {
             generation: Duration::from_millis(60_000),
-            min_age: Duration::from_millis(3_600_000),
-            pause: Duration::from_millis(600_000),
+            min_age: Duration::from_millis(600_000),
+            pause: Duration::from_millis(300_000),
             rate: Size(8 << 20),
         }
     }

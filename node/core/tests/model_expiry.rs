@@ -18,6 +18,8 @@ const PAIRS: [(usize, usize); 6] = [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Rule {
     Real,
+    /// The same during an upgrade, when writes have no timeline.
+    Untimed,
     /// The whole record goes.
     Erase,
     /// The dots of the values go with them.
@@ -113,6 +115,9 @@ impl Expiry {
             let minted = Minter::new(*done as u64)
                 .mint_exactly(Some(Record::merged(read)), (&change.covers, &[]), siblings, &[])
                 .unwrap();
+            // The weakened rules rebuild sets, which would lose a timeline.
+            let minted =
+                if self.0 == Rule::Real { minted.timed(change.timing, stamp) } else { minted };
             let whole = minted.delta.sets_ttl() && self.0 != Rule::TtlAlone;
             replicas[writer][world] = self.merge(
                 &replicas[writer][world],
@@ -189,8 +194,10 @@ const SCRIPTS: [&str; 9] = [
 
 #[test]
 fn freeing_changes_no_quorum_read() {
-    for script in SCRIPTS {
-        let verdict = search(&Expiry(Rule::Real, script.split(' ').collect()), 1_000_000);
+    for (script, rule) in
+        SCRIPTS.into_iter().flat_map(|one| [(one, Rule::Real), (one, Rule::Untimed)])
+    {
+        let verdict = search(&Expiry(rule, script.split(' ').collect()), 1_000_000);
         println!("{script}: {verdict}");
         assert!(verdict.holds() && verdict.is_complete(), "{script}: {verdict}");
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kvasir_core::gossip::Contact;
 use kvasir_core::id::NodeId;
 use kvasir_core::reclaim::Report;
-use kvasir_core::ring::restore;
+use kvasir_core::ring::restore::{self, is_at_least};
 
 use super::control::Control;
 use super::fitness::{unfit, unfit_for_all};
@@ -50,6 +50,12 @@ pub(super) fn publish(control: &Control) {
     let datacenter = listed.map_or(&control.datacenter, |member| &member.datacenter).clone();
     let left = unfit.as_ref().zip(formed.as_ref());
     let left = left.is_some_and(|(unfit, formed)| unfit.has_left(formed.ring.document()));
+    let is_upgrading = formed.as_ref().is_some_and(|formed| {
+        control.gossip.borrow().contacts().any(|Contact { profile, .. }| {
+            formed.ring.document().members.contains_key(&profile.id)
+                && !is_at_least(&profile.version, (0, 8))
+        })
+    });
     control.views.store(View {
         me: control.identity.node,
         left,
@@ -61,5 +67,6 @@ pub(super) fn publish(control: &Control) {
         closed: control.closed.borrow().clone(),
         generation: control.replica.generation().now(),
         confirmed: control.confirmed.get(),
+        is_upgrading,
     });
 }

@@ -29,8 +29,13 @@ pub(super) async fn delete(
         None => read(worker, plan, &options.quorum()).await?.set.whole()?.context().clone(),
     };
     let writes = Writes::One(Payload::Tombstone, None);
-    let mut order =
-        Order { context: context.clone(), writes, over, incarnation: plan.incarnation() };
+    let mut order = Order {
+        context: context.clone(),
+        writes,
+        over,
+        incarnation: plan.incarnation(),
+        timed: plan.is_timed(),
+    };
     let written = overwrite::write(worker, plan, &mut order, options).await?;
     context.insert(written.minted.dot);
     let token = plan.token(&context, [written.minted.dot]);

@@ -6,8 +6,6 @@
 
 use std::rc::Rc;
 
-use kvasir_core::version::Stamp;
-
 use super::error::RequestError;
 use super::plan::{Options, Plan};
 use super::read::read;
@@ -33,13 +31,11 @@ pub(super) async fn write(
 async fn exactly(
     worker: &Worker,
     plan: &Rc<Plan>,
-    Order { mut context, writes, incarnation, .. }: Order,
+    mut order: Order,
     options: &Options,
 ) -> Result<Written, RequestError> {
     let read = read(worker, plan, &options.quorum()).await?.set.whole()?;
-    context.join(read.context());
-    let above = read.top().map_or(Stamp::default(), |(_, newest)| newest.stamp);
-    let writes = writes.above(above, worker.replica.key_now_ms());
-    write::write(worker, plan, &mut Order { context, writes, over: None, incarnation }, options)
-        .await
+    order.context.join(read.context());
+    let writes = order.writes.over(&read, worker.replica.key_now_ms());
+    write::write(worker, plan, &mut Order { writes, over: None, ..order }, options).await
 }

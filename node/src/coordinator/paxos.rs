@@ -128,6 +128,7 @@ impl Batch<'_> {
             keeps_siblings: !plan.last_write_wins(),
             now_ms: plan.now_ms(&worker.replica),
             window_ms: worker.serial.window_ms,
+            timed: plan.is_timed(),
         };
         let mut promised = vote::prepare(worker, plan, ballot, deadline).await?;
         let bytes = promised.sets.iter().map(|set| set.len()).max().unwrap_or(0);

@@ -120,6 +120,11 @@ impl Plan {
         self.settings.mode != Mode::Siblings
     }
 
+    /// Whether a write may start a timeline in the key. Versions before 0.8 cannot read one.
+    pub fn is_timed(&self) -> bool {
+        self.settings.mode == Mode::Redis && !self.view.is_upgrading
+    }
+
     /// By which time, in Unix milliseconds, the lives of its keys are judged.
     pub fn now_ms(&self, replica: &Replica) -> u64 {
         match self.settings.mode {

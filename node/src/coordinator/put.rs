@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use kvasir_core::ring::Mode;
-use kvasir_core::version::{Life, Payload, Stamp, collection};
+use kvasir_core::version::{Life, Payload, Stamp, Timing, collection};
 
 use super::error::RequestError;
 use super::overwrite;
@@ -36,7 +36,12 @@ pub(super) fn writes(
     }
     let ends_ms = life.map(|life| life.end_ms(Stamp::from_millis(worker.replica.key_now_ms())));
     let leaves = collection::read(&bytes, ends_ms).map_err(|error| refused(error.to_string()))?;
-    Ok(Writes::Change { leaves, counts: Vec::new(), above: Stamp::default() })
+    Ok(Writes::Change {
+        leaves,
+        counts: Vec::new(),
+        above: Stamp::default(),
+        timing: Timing::default(),
+    })
 }
 
 /// Stores one value with this node as the coordinator, be it an owner or a stand-in.
@@ -54,6 +59,7 @@ pub(super) async fn put(
         writes: writes(worker, plan, request)?,
         over: plan.last_write_wins().then_some(Stamp::default()),
         incarnation: plan.incarnation(),
+        timed: plan.is_timed(),
     };
 
     let mut context = order.context.clone();

@@ -65,6 +65,13 @@ pub(super) async fn run(
     mut plan: Rc<Plan>,
     request: &KeyRequest,
 ) -> Result<KeyOutcome, RequestError> {
+    let delay = worker.replica.write_delay();
+    if !delay.is_zero() && request.is_write() {
+        // Most of its time is left, so that a slowed write does not become a failed one.
+        let left = request.deadline().saturating_duration_since(Instant::now());
+        Box::pin(tokio::time::sleep(delay.min(left / 4))).await;
+        plan = Rc::new(worker.plan(plan.key.bucket(), plan.key.key())?);
+    }
     loop {
         if plan.owns() || plan.as_fallback || !(request.is_write() || plan.view.left) {
             match coordinate(worker, &plan, request).await {

@@ -52,14 +52,13 @@ pub(super) async fn apply(
     if !are_light(steps, before.as_ref().map_or(0, lazy_entries)) {
         return Box::pin(apply_sliced(worker, plan, steps, before, options)).await;
     }
-    let (told, mut order) = {
+    let (told, order) = {
         let now_ms = worker.replica.key_now_ms();
         let before = before.map(|set| set.for_steps(steps, now_ms)).transpose()?;
         run(steps, before.as_ref(), now_ms, plan.settings.ttl)
     };
-    if let Some(order) = &mut order {
-        order.incarnation = plan.incarnation();
-        overwrite::write(worker, plan, order, options).await?;
+    if let Some(order) = order {
+        overwrite::write(worker, plan, &mut under(plan, order), options).await?;
     }
     Ok(told)
 }
@@ -89,7 +88,7 @@ async fn apply_sliced(
         None => return Err(plan.expired(false)),
     };
     if let Some(change) = change {
-        let mut order = Order { incarnation: plan.incarnation(), ..order(change, was_read) };
+        let mut order = under(plan, order(change, was_read));
         overwrite::write(worker, plan, &mut order, options).await?;
     }
     Ok(told)
@@ -176,13 +175,14 @@ pub(super) fn take(key: &mut Key, step: &Step, expiry_ms: Option<u64>) -> Told {
 }
 
 fn order(change: Change, exactly: bool) -> Order {
-    let Change { covers, mut leaves, counts, above } = change;
+    let Change { covers, mut leaves, counts, above, timing } = change;
     if exactly {
         return Order {
             context: covers,
-            writes: Writes::Change { leaves, counts, above },
+            writes: Writes::Change { leaves, counts, above, timing },
             over: None,
             incarnation: 0,
+            timed: false,
         };
     }
     let writes = match leaves.pop() {
@@ -191,7 +191,7 @@ fn order(change: Change, exactly: bool) -> Order {
         }
         last => {
             leaves.extend(last);
-            Writes::Change { leaves, counts, above }
+            Writes::Change { leaves, counts, above, timing }
         }
     };
     blind(writes)
@@ -199,7 +199,18 @@ fn order(change: Change, exactly: bool) -> Order {
 
 /// A write over whatever is there.
 fn blind(writes: Writes) -> Order {
-    Order { context: Context::new(), writes, over: Some(Stamp::default()), incarnation: 0 }
+    Order {
+        context: Context::new(),
+        writes,
+        over: Some(Stamp::default()),
+        incarnation: 0,
+        timed: false,
+    }
+}
+
+/// Completes a write with what its plan decides.
+fn under(plan: &Plan, order: Order) -> Order {
+    Order { incarnation: plan.incarnation(), timed: plan.is_timed(), ..order }
 }
 
 #[cfg(test)]

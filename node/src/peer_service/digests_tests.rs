@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use futures_util::stream::{self, StreamExt};
 use kvasir_core::gossip::Status;
 use kvasir_core::quorum::Level;
-use kvasir_core::reclaim::{Goes, Held, Report};
+use kvasir_core::reclaim::{Held, Report};
 use kvasir_core::ring::Durability;
 use kvasir_core::version::{Actor, Context, Record, Sibling, Stamp};
 use kvasir_storage::TableKey;
@@ -195,18 +195,6 @@ async fn a_leaf_in_doubt_counts_on_neither_side() {
         };
         LocalSet::new().run_until(story).await;
     }
-}
-
-#[tokio::test]
-async fn what_an_owner_is_about_to_erase_is_not_confirmed_by_its_leaf() {
-    let story = async {
-        let (first, other) = equal_owners().await;
-        let goes = Goes::Set(set_by(9, &VALUE).digest().0);
-        assert!(other.0.worker.replica.leaving().add(key(), goes));
-        let _ = read(&first).await;
-        assert_eq!((other.questions()[0], other.spared()), ("batch", 0));
-    };
-    LocalSet::new().run_until(story).await;
 }
 
 /// Else an owner that holds the value before or after it would be counted for this one.

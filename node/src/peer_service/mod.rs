@@ -16,7 +16,7 @@ use futures_util::future::LocalBoxFuture;
 use kvasir_core::hinted_handoff::Pace;
 use kvasir_core::id::NodeId;
 use kvasir_core::merkle::Node;
-use kvasir_core::reclaim::Ask;
+use kvasir_core::reclaim::{PROTOCOL, ReclaimRequest};
 use kvasir_core::ring::Partition;
 use kvasir_core::usage::Selection;
 use kvasir_core::version::SiblingSet;
@@ -220,9 +220,12 @@ impl Handler {
         Ok(Reply::Sum(sum))
     }
 
-    /// Answers the first owner of a partition about tombstones.
+    /// Takes a step of a partition's round of reclaim.
     async fn reclaim(&self, sent: Sent, body: &Bytes) -> Result<Reply, Refusal> {
-        let ask: Ask =
+        let Some(body) = body.strip_prefix(&[PROTOCOL]) else {
+            return Err(Refusal::NotServing("reclaim waits until all nodes run 0.8".to_string()));
+        };
+        let request: ReclaimRequest =
             postcard::from_bytes(body).map_err(|e| Refusal::Malformed(format!("reclaim: {e}")))?;
         let (view, route) = self.judged(sent, Duty::Store).await?;
         // Also where this copy alone is used already: what the others are to forget is asked of whole nodes.
@@ -233,8 +236,8 @@ impl Handler {
         if !ring.is_owner(route.partition, sent.from) {
             return Err(Refusal::NotOwner { epoch: ring.epoch() });
         }
-        let say = self.holder.answer(&view, route.partition, ask).await;
-        let bytes = postcard::to_allocvec(&say)
+        let response = self.holder.respond(&view, route.partition, request).await;
+        let bytes = postcard::to_allocvec(&response)
             .map_err(|e| Refusal::Unknown(format!("cannot encode the response: {e}")))?;
         Ok(Reply::Message(bytes.into()))
     }

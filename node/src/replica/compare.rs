@@ -90,7 +90,7 @@ impl Replica {
                 }
                 looked_at += 1;
                 if bucket.is_none_or(|bucket| key.bucket() == bucket)
-                    && !self.leaves(&key, &record)
+                    && !self.is_cleared(&key, &record)
                     && let Some(digest) = self.trees().digest(key.as_bytes(), &record)
                 {
                     *room -= 1;
@@ -150,7 +150,7 @@ impl Replica {
                 }
                 let digest = self.trees().digest(key.as_bytes(), &record);
                 let lacks = digest.is_some_and(|digest| matching.lacks(digest));
-                if lacks && !self.leaves(&key, &record) {
+                if lacks && !self.is_cleared(&key, &record) {
                     page.add(held(&key, &Record::decode_shared(&record)?.set.encode().into()));
                 }
             }

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::{Buf, Bytes};
@@ -18,7 +19,6 @@ use super::generation::Generation;
 
 use super::merkle_tree::Trees;
 use super::order::{Minted, Order, SetLimit, excerpt, mint_into};
-use super::pending_erase::Leaving;
 use super::usage::Usage;
 use crate::planted::{Bug, Planted};
 use crate::world::Clock;
@@ -52,13 +52,14 @@ pub struct Replica {
     wall: Arc<dyn Clock>,
     planted: Planted,
     generation: Arc<Generation>,
-    leaving: Leaving,
     room: Arc<Room>,
     usage: Arc<Usage>,
     clears: ArcSwap<Clears>,
     restores: ArcSwap<Restores>,
     /// For how long an expired value is kept.
     expired_kept_ms: u64,
+    /// See [`Self::write_delay`].
+    write_delay_ms: AtomicU64,
 }
 
 impl Replica {
@@ -78,12 +79,12 @@ impl Replica {
             wall,
             planted,
             generation: Arc::default(),
-            leaving: Leaving::default(),
             room: Arc::new(Room::new(0)),
             usage: Arc::default(),
             clears: ArcSwap::default(),
             restores: ArcSwap::default(),
             expired_kept_ms: u64::MAX,
+            write_delay_ms: AtomicU64::new(0),
         }
     }
 
@@ -149,6 +150,15 @@ impl Replica {
     /// Whether this node stores no new values for want of room.
     pub fn is_full(&self) -> bool {
         self.room.is_short() || self.store.refusing().is_some()
+    }
+
+    /// How long the writes of this node's clients wait, because reclaim is falling behind.
+    pub fn write_delay(&self) -> Duration {
+        Duration::from_millis(self.write_delay_ms.load(Ordering::Relaxed))
+    }
+
+    pub fn set_write_delay(&self, delay: Duration) {
+        self.write_delay_ms.store(delay.as_millis() as u64, Ordering::Relaxed);
     }
 
     /// Room on the volume.
@@ -248,23 +258,13 @@ impl Replica {
         Ok((order, self.stamp()))
     }
 
-    /// Sets that all owners agreed to erase.
-    pub(crate) fn leaving(&self) -> &Leaving {
-        &self.leaving
-    }
-
-    /// The record of a key; an empty one when nothing is stored, or what is stored is about to be erased
-    /// by all owners.
+    /// The record of a key; an empty one when nothing is stored, or its bucket was cleared since.
     ///
     /// # Errors
     /// [`LocalError::Read`], [`LocalError::Record`].
     pub async fn read(&self, key: &TableKey) -> Result<SiblingSet, LocalError> {
         match self.store.get(key).await?.filter(|record| !self.is_cleared(key, record)) {
-            Some(bytes) => {
-                let set = Record::decode_shared(&bytes)?.set;
-                let leaves = self.leaving.has(key, || set.digest().0);
-                Ok(if leaves { SiblingSet::new() } else { set })
-            }
+            Some(bytes) => Ok(Record::decode_shared(&bytes)?.set),
             None => Ok(SiblingSet::new()),
         }
     }
@@ -278,7 +278,7 @@ impl Replica {
         key: &TableKey,
         found: Result<Option<Bytes>, ReadError>,
     ) -> Result<Bytes, LocalError> {
-        let Some(mut record) = found?.filter(|record| !self.leaves(key, record)) else {
+        let Some(mut record) = found?.filter(|record| !self.is_cleared(key, record)) else {
             return Ok(SiblingSet::new().encode().into());
         };
         match Record::set_bytes(&record) {
@@ -288,12 +288,6 @@ impl Replica {
             }
             None => Ok(Record::decode(&record)?.set.encode().into()),
         }
-    }
-
-    /// Whether what is stored under a key is about to be erased, by reclaim or after a clear, and so offered to nobody.
-    pub(super) fn leaves(&self, key: &TableKey, record: &[u8]) -> bool {
-        let digest = || Record::decode(record).map_or([0; 16], |record| record.set.digest().0);
-        self.is_cleared(key, record) || self.leaving.has(key, digest)
     }
 
     /// The whole record of a key, its local field too: for the replica read of the admin port.

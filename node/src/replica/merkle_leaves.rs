@@ -18,8 +18,7 @@ use super::Replica;
 impl Replica {
     /// The leaf of a key; none if it may not reflect what a read of the key would return.
     pub fn tree_leaf(&self, key: &TableKey) -> Option<u64> {
-        let usable =
-            self.trees().is_on() && self.store().is_observed(key) && !self.leaving().names(key);
+        let usable = self.trees().is_on() && self.store().is_observed(key);
         usable.then(|| self.trees().tree().trusted_leaf(key.hash()))?
     }
 }

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use kvasir_core::limits::{SIBLINGS_REFUSE, VALUE_HARD_MAX_BYTES};
 use kvasir_core::version::{
-    Context, Counter, Dot, Leaf, Life, Minter, Omitted, Payload, Record, Sibling, SiblingSet, Stamp,
+    Context, Counter, Dot, Leaf, Life, Minter, Omitted, Payload, Record, Sibling, SiblingSet,
+    Stamp, Timing,
 };
 
 use super::error::LocalError;
@@ -37,6 +38,8 @@ pub struct Order {
     pub over: Option<Stamp>,
     /// Of the bucket, from before anything was read for this write.
     pub incarnation: u64,
+    /// Whether it may start a timeline in its key. One that exists is always continued.
+    pub timed: bool,
 }
 
 /// What a write leaves.
@@ -51,6 +54,7 @@ pub enum Writes {
         counts: Vec<(Counter, u64)>,
         /// The highest stamp that was read: the write comes after it.
         above: Stamp,
+        timing: Timing,
     },
 }
 
@@ -74,19 +78,18 @@ impl Writes {
         counts || self.payloads().any(|payload| payload.value().is_some())
     }
 
-    /// The same over what was read, up to this stamp.
+    /// The same in the place of a set that was read at `now_ms`.
     #[must_use]
-    pub fn above(self, read: Stamp, now_ms: u64) -> Self {
-        match self {
+    pub fn over(self, read: &SiblingSet, now_ms: u64) -> Self {
+        let (leaves, counts) = match self {
             Self::One(payload, life) => {
                 let ends_ms = life.map(|life| life.end_ms(Stamp::from_millis(now_ms)));
-                let leaves = vec![Leaf { payload, ends_ms, stamp: None }];
-                Self::Change { leaves, counts: Vec::new(), above: read }
+                (vec![Leaf { payload, ends_ms, stamp: None }], Vec::new())
             }
-            Self::Change { leaves, counts, above } => {
-                Self::Change { leaves, counts, above: above.max(read) }
-            }
-        }
+            Self::Change { leaves, counts, .. } => (leaves, counts),
+        };
+        let above = read.top().map_or(Stamp::default(), |(_, newest)| newest.stamp);
+        Self::Change { leaves, counts, above, timing: Timing::of(read, now_ms) }
     }
 }
 
@@ -118,7 +121,7 @@ pub(super) fn excerpt<'a>(
 pub(super) fn mint_into(
     old: Option<&[u8]>,
     minter: &Minter,
-    (Order { mut context, writes, over, incarnation }, own): (Order, Stamp),
+    (Order { mut context, writes, over, incarnation, timed }, own): (Order, Stamp),
     limit: SetLimit,
     planted: Planted,
 ) -> Result<Minted, LocalError> {
@@ -126,13 +129,17 @@ pub(super) fn mint_into(
     if record.set.incarnation() > incarnation {
         return Err(LocalError::Cleared { epoch: record.set.incarnation() });
     }
-    let mut stamp = own;
+    let (mut stamp, mut timing) = (own, Timing::default());
+    let timed = timed || !record.set.timeline().is_empty();
     if let Some(floor) = over {
         if record.set.has_parts() {
             return Err(LocalError::HoldsParts);
         }
         stamp = record.set.stamp_over(stamp.max(floor.next()));
         context.join(record.set.context());
+        if timed {
+            timing = Timing::of(&record.set, own.millis());
+        }
     }
     let before = Size::of(&record.set);
     let minted = match writes {
@@ -140,16 +147,19 @@ pub(super) fn mint_into(
             let expires_ms = life.map(|life| life.end_ms(own));
             minter.mint(Some(record), &context, Sibling { stamp, payload, expires_ms })?
         }
-        Writes::Change { leaves, counts, above } => {
-            let stamp = stamp.max(above.next());
+        Writes::Change { leaves, counts, above, timing: read } => {
+            timing = if over.is_some() { timing } else { read };
+            stamp = stamp.max(above.max(timing.floor()).next());
             let siblings = leaves.into_iter().map(|leaf| leaf.sibling(stamp));
             minter.mint_exactly(Some(record), (&context, &[]), siblings, &counts)?
         }
     };
+    let timed = timed && !planted.is(Bug::NoTimeline);
+    let minted = if timed { minted.timed(timing, stamp) } else { minted };
     before.may_become(Size::of(&minted.record.set), limit)?;
     let kvasir_core::version::Minted { dot, record, mut delta, equals } = minted;
     let record = Bytes::from(record.encode_with(&omitted));
-    // A replica that misses this write frees the value when its old TTL is over (`kvasir_core::version::expiry`).
+    // A replica that misses this write frees the value when its old TTL is over (`kvasir_core::version::freeing`).
     if over.is_none() && delta.sets_ttl() && !planted.is(Bug::TtlAlone) {
         delta = Record::decode_shared(&record)?.set;
     }

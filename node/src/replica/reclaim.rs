@@ -1,40 +1,33 @@
-//! An owner's part in reclaiming tombstones and obsolete version vector rows
-//! (`kvasir_core::reclaim`): confirm, agree, erase.
+//! An owner's part in a round of reclaim (`docs/internals/expiry.md`).
 //!
-//! Invariants: a record is confirmed only if exactly that record is durable. It is erased only if
-//! it is still what all owners agreed on, and never before the permitted generation. Between
-//! agreement and erasure it is hidden, so it is not replicated again. Rows follow the same rules
-//! but are not hidden: a late owner may reintroduce them, and they are pruned later. No row of the
-//! current boot is confirmed.
+//! It keeps no state between requests: the leader holds the batch. Invariants: what it confirms is
+//! durable, and it acts on a confirmation only in the term in which it gave it.
+
+mod page;
+mod rows;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use futures_util::stream::{self, StreamExt};
-use kvasir_core::reclaim::{Ask, Goes, Item, Margins, Say, Term, Why};
+use bytes::Bytes;
+use kvasir_core::reclaim::{
+    Margins, OwnerState, ReclaimRequest, ReclaimResponse, RejectReason, SweepRequest, Term,
+};
 use kvasir_core::ring::Partition;
-use kvasir_core::version::prune::rows_in;
-use kvasir_core::version::{Digest, Dot, Minter, Record};
-use kvasir_storage::{Change, Durability, TableKey};
+use kvasir_storage::{TableKey, WriteError};
 
-use super::error::LocalError;
-use super::local::{Replica, put};
-use super::view::View;
+use super::local::Replica;
+use super::sweep::PIECE;
+use super::view::{Formed, View};
 use crate::planted::Bug;
-
-/// Sets looked at or erased at once.
-const AT_ONCE: usize = 32;
-/// Keys after which the worker serves clients again.
-const SLICE: usize = 256;
+pub use page::{Findings, PageScan};
 
 /// One owner's side of reclaim. One per process.
 pub struct Holder {
     replica: Arc<Replica>,
     boot: u64,
-    /// Sets erased since the start.
+    /// Records erased since the start.
     pub erased: AtomicU64,
-    /// Expired records turned into plain tombstones since the start.
-    pub stripped: AtomicU64,
     /// Rows dropped from contexts since the start.
     pub folded: AtomicU64,
 }
@@ -42,8 +35,7 @@ pub struct Holder {
 impl Holder {
     /// `boot` is this start of the node.
     pub fn new(replica: Arc<Replica>, boot: u64) -> Self {
-        let count = || AtomicU64::new(0);
-        Self { replica, boot, erased: count(), stripped: count(), folded: count() }
+        Self { replica, boot, erased: AtomicU64::new(0), folded: AtomicU64::new(0) }
     }
 
     fn term(&self) -> Term {
@@ -51,195 +43,139 @@ impl Holder {
         Term { boot: self.boot, lost }
     }
 
-    /// Answers the first owner of a partition, or this node itself when it is that.
-    pub async fn answer(&self, view: &View, partition: Partition, ask: Ask) -> Say {
-        let document = view.formed.as_ref().map_or(0, |formed| formed.ring.document().base_epoch());
-        let early = self.replica.planted().is(Bug::EraseEarly);
-        match ask {
-            Ask::Confirm { document: of, .. } if of != document => Say::No(Why::Document),
-            Ask::Confirm { items, .. } => self.confirm(view, partition, items).await,
-            Ask::Agree { document: of, .. } if of != document => Say::No(Why::Document),
-            Ask::Agree { term, .. } if term != self.term() => Say::No(Why::Void),
-            Ask::Agree { from, .. } if self.replica.generation().now() < from && !early => {
-                Say::No(Why::Early)
-            }
-            Ask::Agree { items, .. } => self.agree(view, partition, items).await,
-            Ask::Erase { items } => self.erase(view, partition, items).await,
-            Ask::Strip { items } => self.strip(view, partition, items).await,
-            Ask::Tag => Say::Tag(self.replica.minter().tag()),
-        }
-    }
-
-    async fn confirm(&self, view: &View, partition: Partition, items: Vec<Item>) -> Say {
-        let generation = self.replica.generation().now();
-        let (term, began) = (self.term(), self.replica.generation().began());
-        let highest = view.members.values().map(|m| m.report.generation).max().unwrap_or(0);
-        let early = self.replica.planted().is(Bug::EraseEarly);
-        if !Margins::RULE.confirms(generation, began, highest) && !early {
-            return Say::No(Why::Started);
-        }
-        let holds = self.each((view, partition), items, |key, goes| self.holds(key, goes)).await;
-        // A table that was lost meanwhile may have held what was looked at.
-        if term != self.term() {
-            Say::No(Why::Void)
-        } else {
-            Say::Confirmed { generation, term, holds }
-        }
-    }
-
-    async fn agree(&self, view: &View, partition: Partition, items: Vec<Item>) -> Say {
-        let agree = |key: TableKey, goes: Goes| async move {
-            let holds = self.holds(key.clone(), goes.clone()).await;
-            holds && self.replica.leaving().add(key, goes)
-        };
-        Say::Agreed { agrees: self.each((view, partition), items, agree).await }
-    }
-
-    async fn erase(&self, view: &View, partition: Partition, items: Vec<Item>) -> Say {
-        let erase = |key: TableKey, goes: Goes| async move {
-            let erased = match goes {
-                Goes::Set(digest) => self.erase_one(&key, digest).await,
-                Goes::Rows(rows) => self.fold_one(&key, rows).await,
-            };
-            self.replica.leaving().remove(&key);
-            match erased {
-                Ok(erased) => erased,
-                Err(error) => {
-                    tracing::warn!(%error, "cannot erase a tombstone");
-                    false
-                }
-            }
-        };
-        let rows: Vec<u64> = items.iter().map(rows_of).collect();
-        let done = self.each((view, partition), items, erase).await;
-        let mut erased = 0;
-        for (rows, _) in rows.into_iter().zip(done).filter(|(_, done)| *done) {
-            erased += 1;
-            let (count, by) = if rows == 0 { (&self.erased, 1) } else { (&self.folded, rows) };
-            count.fetch_add(by, Ordering::Relaxed);
-        }
-        Say::Erased { erased }
-    }
-
-    /// The log is not waited for: after a crash the owners differ, and no erasure is confirmed until they are equal again.
-    async fn strip(&self, view: &View, partition: Partition, items: Vec<Item>) -> Say {
-        let strip = |key: TableKey, goes: Goes| async move {
-            let Goes::Set(digest) = goes else { return false };
-            let update = self.replica.store().update(&key, Durability::Periodic, move |old| {
-                match old.filter(|old| is(old, digest)).and_then(|old| Record::decode(old).ok()) {
-                    Some(old) => (put(&Record { set: old.set.stripped(), ..old }), true),
-                    None => (Change::Keep, false),
-                }
-            });
-            let failed = |error: &_| tracing::warn!(%error, "cannot strip an expired record");
-            update.await.inspect_err(failed).is_ok_and(|stripped| stripped.out)
-        };
-        let done = self.each((view, partition), items, strip).await;
-        let stripped = done.into_iter().filter(|done| *done).count() as u64;
-        self.stripped.fetch_add(stripped, Ordering::Relaxed);
-        Say::Erased { erased: stripped }
-    }
-
-    /// Does something about each key of the partition, some at once, in order; false for others.
-    async fn each<F, R>(
+    /// Responds to the leader of a partition, which may be this node.
+    pub async fn respond(
         &self,
-        (view, partition): (&View, Partition),
-        items: Vec<Item>,
-        act: F,
-    ) -> Vec<bool>
-    where
-        F: Fn(TableKey, Goes) -> R,
-        R: Future<Output = bool>,
-    {
-        let act = &act;
-        let one = move |item: Item| async move {
-            match key_of(view, partition, &item.bucket, &item.key) {
-                Some(key) => act(key, item.goes).await,
-                None => false,
-            }
-        };
-        let mut done = Vec::with_capacity(items.len());
-        let mut results = stream::iter(items).map(one).buffered(AT_ONCE);
-        while let Some(result) = results.next().await {
-            done.push(result);
-            if done.len().is_multiple_of(SLICE) {
-                tokio::task::yield_now().await;
-            }
-        }
-        done
+        view: &View,
+        partition: Partition,
+        request: ReclaimRequest,
+    ) -> ReclaimResponse {
+        self.try_respond(view, partition, request).await.unwrap_or_else(ReclaimResponse::Rejected)
     }
 
-    /// Whether exactly this set, or these rows as spent ones, are stored, durably. What cannot be read is not.
-    async fn holds(&self, key: TableKey, goes: Goes) -> bool {
-        let minter = self.replica.minter().clone();
-        let looked = self.replica.store().update(&key, Durability::Group, move |old| {
-            let holds = |old: &[u8]| match &goes {
-                Goes::Set(digest) => is(old, *digest),
-                Goes::Rows(rows) => folded(old, &minter, rows).is_some(),
+    async fn try_respond(
+        &self,
+        view: &View,
+        partition: Partition,
+        request: ReclaimRequest,
+    ) -> Result<ReclaimResponse, RejectReason> {
+        let formed = view.formed.as_ref().ok_or(RejectReason::OtherDocument)?;
+        Ok(match request {
+            ReclaimRequest::Begin { document } => {
+                let term = self.term();
+                let begin = self.begin(view, formed, partition, term);
+                ReclaimResponse::Began(self.within(formed, (document, term), begin).await?)
+            }
+            ReclaimRequest::Sweep { document, term, page } => {
+                let scan = self.sweep(formed, partition, page);
+                ReclaimResponse::Page(self.within(formed, (document, term), scan).await?.page)
+            }
+            ReclaimRequest::Keys { hashes } => ReclaimResponse::Keys(self.keys(&hashes).await),
+            ReclaimRequest::ConfirmRows { document, term, keys } => {
+                let confirm = async { Ok(self.confirm_rows(formed, partition, keys).await) };
+                let spent = self.within(formed, (document, term), confirm).await?;
+                ReclaimResponse::RowsConfirmed {
+                    generation: self.replica.generation().now(),
+                    spent,
+                }
+            }
+            ReclaimRequest::PruneRows { document, term, keys } => {
+                let prune = async { Ok(self.prune_rows(formed, partition, keys).await) };
+                let folded = self.within(formed, (document, term), prune).await?;
+                self.folded.fetch_add(folded, Relaxed);
+                ReclaimResponse::RowsPruned
+            }
+        })
+    }
+
+    /// Takes a step of a round that began under this document and term.
+    ///
+    /// # Errors
+    /// Either has changed. An SSTable that was lost during the step may have held what it read.
+    pub async fn within<T>(
+        &self,
+        formed: &Formed,
+        (document, term): (u64, Term),
+        step: impl Future<Output = Result<T, RejectReason>>,
+    ) -> Result<T, RejectReason> {
+        if document != formed.ring.document().base_epoch() {
+            return Err(RejectReason::OtherDocument);
+        }
+        let check_term = || (term == self.term()).then_some(()).ok_or(RejectReason::OtherTerm);
+        check_term()?;
+        let done = step.await?;
+        check_term().map(|()| done)
+    }
+
+    async fn begin(
+        &self,
+        view: &View,
+        formed: &Formed,
+        partition: Partition,
+        term: Term,
+    ) -> Result<OwnerState, RejectReason> {
+        let replica = &self.replica;
+        let (sequence, synced) = replica.store().sync();
+        synced.await.map_err(store_failed)?;
+        let (generation, began) = (replica.generation().now(), replica.generation().began());
+        let highest = view.members.values().map(|m| m.report.generation).max().unwrap_or(0);
+        if !Margins::RULE.confirms(generation, began, highest)
+            && !replica.planted().is(Bug::EraseEarly)
+        {
+            return Err(RejectReason::JustStarted);
+        }
+        let (now_ms, tag, document) =
+            (replica.now_ms(), replica.minter().tag(), formed.ring.document());
+        let dead = replica.usage().of(partition, |counts| counts.dead_records(document, now_ms));
+        Ok(OwnerState { sequence, generation, term, now_ms, tag, has_dead: dead != Some(Some(0)) })
+    }
+
+    /// Scans one page of the partition, and erases what the request permits.
+    ///
+    /// # Errors
+    /// [`RejectReason::StoreFailed`].
+    pub async fn sweep(
+        &self,
+        formed: &Arc<Formed>,
+        partition: Partition,
+        request: SweepRequest,
+    ) -> Result<PageScan, RejectReason> {
+        let (store, (first, last)) = (self.replica.store(), partition.range());
+        let (from, last) = (request.range.0.max(first), request.range.1.min(last));
+        let range = (TableKey::first_of(from), last.checked_add(1).map(TableKey::first_of));
+        let scan = PageScan::new(formed.clone(), request, &self.replica);
+        // A snapshot for the whole partition would keep compacted SSTables on disk for minutes.
+        let swept =
+            store.sweep(store.snapshot(), range, PIECE, scan).await.map_err(store_failed)?;
+        let mut scan = swept.sweeper;
+        self.erased.fetch_add(scan.findings.erased, Relaxed);
+        scan.page.dead.sort_unstable();
+        scan.page.next = swept.next.as_ref().map(TableKey::hash);
+        Ok(scan)
+    }
+
+    /// The stored keys with these ring hashes, each with its bucket.
+    async fn keys(&self, hashes: &[u64]) -> Vec<(Bytes, Bytes)> {
+        let (store, mut keys) = (self.replica.store(), Vec::new());
+        let snapshot = store.snapshot();
+        for hash in hashes {
+            let (from, to) =
+                (TableKey::first_of(*hash), hash.checked_add(1).map(TableKey::first_of));
+            // What cannot be read is repaired by the rebuild that follows.
+            let Ok(chunk) = store.scan(&snapshot, &from, to.as_ref(), 8, usize::MAX).await else {
+                continue;
             };
-            (Change::Keep, old.is_some_and(holds))
-        });
-        match looked.await {
-            Ok(looked) => looked.out && looked.durable.await.is_ok(),
-            Err(_) => false,
+            keys.extend(chunk.entries.iter().map(|(key, _)| {
+                (Bytes::copy_from_slice(key.bucket()), Bytes::copy_from_slice(key.key()))
+            }));
         }
-    }
-
-    /// Erases a set that all owners agreed on, if it is still exactly that. The log is not waited for: a crash that undoes
-    /// the erasure leaves this owner like one that was never asked.
-    async fn erase_one(&self, key: &TableKey, digest: [u8; 16]) -> Result<bool, LocalError> {
-        let agreed = self.replica.leaving().has(key, || digest);
-        let any = self.replica.planted().is(Bug::EraseUnequal);
-        let erased = self.replica.store().update(key, Durability::Periodic, move |old| {
-            match old.is_some_and(|old| agreed && is(old, digest) || any) {
-                true => (Change::Erase, true),
-                false => (Change::Keep, false),
-            }
-        });
-        Ok(erased.await?.out)
-    }
-
-    /// Drops rows that all owners agreed on, if they are still spent.
-    async fn fold_one(&self, key: &TableKey, rows: Vec<Dot>) -> Result<bool, LocalError> {
-        let goes = Goes::Rows(rows);
-        if !self.replica.leaving().agreed(key, &goes) {
-            return Ok(false);
-        }
-        let minter = self.replica.minter().clone();
-        let update = self.replica.store().update(key, Durability::Group, move |old| {
-            let Goes::Rows(rows) = &goes else { return (Change::Keep, false) };
-            match old.and_then(|old| folded(old, &minter, rows)) {
-                Some(record) => (put(&record), true),
-                None => (Change::Keep, false),
-            }
-        });
-        let done = update.await?;
-        done.durable.await?;
-        Ok(done.out)
+        keys
     }
 }
 
-/// How many rows are to go; 0 where it is a whole set.
-fn rows_of(item: &Item) -> u64 {
-    match &item.goes {
-        Goes::Set(_) => 0,
-        Goes::Rows(rows) => rows_in(rows).count() as u64,
-    }
-}
-
-/// What is stored without these rows, if each of them is spent there and none is of this start.
-fn folded(stored: &[u8], minter: &Minter, rows: &[Dot]) -> Option<Record> {
-    minter.fold(Record::decode(stored).ok()?, rows)
-}
-
-/// Where a key of the partition lies; nothing for a key of another.
-fn key_of(view: &View, partition: Partition, bucket: &[u8], key: &[u8]) -> Option<TableKey> {
-    let (hash, of) = view.formed.as_ref()?.ring.locate(bucket, key);
-    (of == partition).then(|| TableKey::new(hash, bucket, key))
-}
-
-fn is(stored: &[u8], digest: [u8; 16]) -> bool {
-    Record::set_bytes(stored).is_some_and(|set| Digest::of(set).0 == digest)
+fn store_failed(error: WriteError) -> RejectReason {
+    tracing::debug!(%error, "the store cannot take part in a round of reclaim");
+    RejectReason::StoreFailed
 }
 
 #[cfg(test)]

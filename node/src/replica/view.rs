@@ -109,6 +109,8 @@ pub struct View {
     pub generation: u64,
     /// Enough peers have confirmed since the start that this node's volume was not rolled back.
     pub confirmed: bool,
+    /// A member is known to run a version before 0.8.
+    pub is_upgrading: bool,
 }
 
 impl View {
@@ -125,6 +127,7 @@ impl View {
             closed: Arc::default(),
             generation: 0,
             confirmed: false,
+            is_upgrading: false,
         }
     }
 
@@ -163,7 +166,8 @@ impl View {
             })
         }
         self.formed.as_ref().map(Arc::as_ptr) == other.formed.as_ref().map(Arc::as_ptr)
-            && (&self.retired, self.left) == (&other.retired, other.left)
+            && (&self.retired, self.left, self.is_upgrading)
+                == (&other.retired, other.left, other.is_upgrading)
             && members(self).eq(members(other))
     }
 

@@ -94,7 +94,6 @@ pub(super) fn start(
         min_age: config.min_age.0,
         pause: config.pause.0,
         rate: config.rate.0,
-        planted: coordinator.planted,
     };
     tasks.push(tokio::task::spawn_local(reclaiming.run()));
     let (watches, views) = (shared.watches.clone(), shared.views.clone());

@@ -162,7 +162,10 @@ impl HttpClient {
         let new = || Rc::new(Connections::new(Dialed(self.dial.clone()), server, usize::MAX));
         let connections =
             self.servers.borrow_mut().entry(server.to_string()).or_insert_with(new).clone();
-        let request = Request::builder().method(ask.method).uri(ask.path).header("host", server);
+        let mut request = Request::builder().method(ask.method).uri(ask.path);
+        if ask.headers.iter().all(|(name, _)| *name != "host") {
+            request = request.header("host", server);
+        }
         let request = ask
             .headers
             .into_iter()

@@ -156,10 +156,10 @@ impl Sim {
         inside.map(|shared| shared.holder.erased.load(Ordering::Relaxed)).sum()
     }
 
-    /// Records that a running host has stripped, and those that it has erased.
-    pub fn reclaimed(&self, host: usize) -> [u64; 2] {
+    /// Records that a running host has erased.
+    pub fn erased_on(&self, host: usize) -> u64 {
         let shared = self.hosts[host].inside.borrow().upgrade().expect("the host runs");
-        [&shared.holder.stripped, &shared.holder.erased].map(|count| count.load(Ordering::Relaxed))
+        shared.holder.erased.load(Ordering::Relaxed)
     }
 
     /// Rows that reclaim dropped from contexts, counted as [`Self::erased`] is.

@@ -383,7 +383,7 @@ fn reclaim_closes_a_proposal_whose_proposer_has_given_up() {
 }
 
 #[test]
-fn reclaim_strips_expired_keys_of_every_type_before_it_erases_them() {
+fn reclaim_erases_expired_keys_of_every_type() {
     run(async {
         let db =
             cluster(3, &["reclaim.generation=1s", "reclaim.min_age=1s", "reclaim.pause=1s"]).await;
@@ -393,7 +393,7 @@ fn reclaim_strips_expired_keys_of_every_type_before_it_erases_them() {
             assert_eq!(db.ask(0, &format!("EXPIRE {key} 1")).await, "1");
         }
         wait(60).await;
-        assert_eq!([0, 1, 2].map(|host| db.reclaimed(host)), [[3, 3]; 3]);
+        assert_eq!([0, 1, 2].map(|host| db.erased_on(host)), [3; 3]);
     });
 }
 

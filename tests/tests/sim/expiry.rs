@@ -83,13 +83,9 @@ const REUSES: [(&str, &str, &str, &str); 5] = [
     ("SADD k# old", "SADD k# new; EXPIRE k# 600", "SMEMBERS k#", "new"),
 ];
 
-/// Expired keys are written again just when node 2 has taken a step of reclaim: 0 is stripping, 1
-/// erasing. If it `crashes` then, it loses that step. Returns the keys that read wrongly in the end.
-fn reuse_during_reclaim(
-    atomic: &str,
-    (step, crashes): (usize, bool),
-    planted: Planted,
-) -> Vec<String> {
+/// Expired keys are written again just when node 2 has begun to erase them. If it `crashes` then, it
+/// loses those erasures. Returns the keys that read wrongly in the end.
+fn reuse_during_reclaim(atomic: &str, crashes: bool, planted: Planted) -> Vec<String> {
     async fn send(db: &Database, host: usize, key: usize, commands: &str) -> String {
         let commands = commands.replace('#', &key.to_string());
         db.pipeline(host, &Vec::from_iter(commands.split("; ").map(String::from))).await.concat()
@@ -105,8 +101,8 @@ fn reuse_during_reclaim(
         // Slow links keep the owners' steps apart.
         db.weather.set(Conditions { delay_ms: 60, ..Conditions::default() });
         let deadline = Instant::now() + Duration::from_secs(60);
-        while db.reclaimed(2)[step] == 0 {
-            assert!(Instant::now() < deadline, "reclaim never took step {step}");
+        while db.erased_on(2) == 0 {
+            assert!(Instant::now() < deadline, "nothing is erased");
             sleep(Duration::from_millis(10)).await;
         }
         if crashes {
@@ -134,13 +130,12 @@ fn reuse_during_reclaim(
 
 #[test]
 fn expired_key_that_is_reused_while_it_is_erased_holds_only_the_new_write() {
-    let [stripped, erased] = [0, 1];
     for atomic in ["off", "conditional", "all"] {
-        for moment in [(stripped, true), (erased, false), (erased, true)] {
-            let wrong = reuse_during_reclaim(atomic, moment, Planted::default());
-            assert_eq!(wrong, [""; 0], "atomic={atomic}, {moment:?}");
+        for crashes in [false, true] {
+            let wrong = reuse_during_reclaim(atomic, crashes, Planted::default());
+            assert_eq!(wrong, [""; 0], "atomic={atomic}, crashes={crashes}");
         }
     }
-    let planted = Planted::bug(Bug::EraseExpired);
-    assert_ne!(reuse_during_reclaim("conditional", (erased, true), planted), [""; 0]);
+    let planted = Planted::bug(Bug::NoTimeline);
+    assert_ne!(reuse_during_reclaim("conditional", true, planted), [""; 0]);
 }

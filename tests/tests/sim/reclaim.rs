@@ -14,6 +14,8 @@ use kvasir_tests::sim::{Conditions, Scenario, Sim, hunt, run};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
+use crate::database::Database;
+
 /// Fast enough to be watched.
 const FAST: &[&str] = &[
     "reclaim.generation=2s",
@@ -24,7 +26,7 @@ const FAST: &[&str] = &[
 ];
 /// Keys that are written and deleted.
 const KEYS: usize = 120;
-/// Longest virtual wait for the last tombstone: every owner has its turn, of eight generations each.
+/// Longest virtual wait for the last tombstone.
 const PATIENCE: Duration = Duration::from_secs(300);
 
 async fn ask(http: &HttpClient, server: &str, method: Method, path: &str, body: &str) -> Answer {
@@ -185,11 +187,7 @@ fn the_backlog_grows_while_a_member_is_down_and_its_space_returns_without_more_w
             sleep(Duration::from_secs(40)).await;
             backlogs.push(total(&sim, 2, "backlog_keys").await);
         }
-        // The partitions that the dead member leads are not counted.
-        assert!(
-            0 < backlogs[0] && backlogs[0] < backlogs[1] && backlogs[1] <= KEYS,
-            "{backlogs:?}"
-        );
+        assert_eq!(backlogs, [KEYS / 2, KEYS]);
         // Their values are freed already.
         assert!((30..100).contains(&(total(&sim, 2, "backlog_bytes").await / backlogs[1])));
         assert!(sim.metric(0, "kvasir_storage_table_bytes").await > 0.0);
@@ -235,8 +233,8 @@ fn a_key_that_is_deleted_again_while_its_batch_waits_keeps_the_new_tombstone() {
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
-fn all_batches_of_a_partition_wait_at_the_same_time() {
-    // Long keys fill a batch soon, so these are several batches in each partition.
+fn partitions_of_several_pages_are_erased_in_one_round() {
+    // Long keys fill a page soon, so these are several pages in each partition.
     const LONG_KEYS: usize = 12_000;
     run(async {
         let mut sim =
@@ -256,9 +254,35 @@ fn all_batches_of_a_partition_wait_at_the_same_time() {
                 .expect("replies");
         }
         sleep(Duration::from_secs(60 + 5 * 30)).await;
-        assert_eq!(total(&sim, 3, "stripped_total").await, 3 * LONG_KEYS);
-        sleep(Duration::from_secs(5 * 30)).await;
         assert_eq!(total(&sim, 3, "erased_total").await, 3 * LONG_KEYS);
+    });
+}
+
+#[test]
+#[ignore = "long simulation: tests/run slow"]
+fn writes_are_slowed_while_reclaim_falls_behind_and_the_status_says_so() {
+    run(async {
+        let db = Database::new(71, (3, 3), FASTEST, Planted::default()).await;
+        // Every request of a round takes seconds.
+        for (from, to) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
+            db.weather.set_lag(from, to, Duration::from_millis(600));
+        }
+        let delay_ms = async || reclaim(&db, 0).await["writeDelayMs"].as_u64().expect("a number");
+        let mut second = 0;
+        while delay_ms().await == 0 {
+            second += 1;
+            assert!(second < 40, "writes are not slowed: {}", reclaim(&db, 0).await);
+            db.each(1, 300 * second, &format!("SET k{second}:# v PX 2000")).await;
+        }
+        assert!(reclaim(&db, 0).await["backlog"].as_u64() > Some(1_000));
+        for (from, to) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
+            db.weather.set_lag(from, to, Duration::ZERO);
+        }
+        let (delay, began) = (delay_ms().await, Instant::now());
+        assert_eq!(db.ask(0, "SET other v").await, "OK");
+        assert!(began.elapsed() >= Duration::from_millis(delay), "{:?}", began.elapsed());
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!((delay_ms().await, total(&db, 3, "backlog_keys").await), (0, 0));
     });
 }
 

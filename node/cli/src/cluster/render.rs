@@ -64,6 +64,17 @@ pub fn status(status: &Status, colour: bool) -> String {
             held_up(&held.why)
         ));
     }
+    for node in &status.nodes {
+        let reclaim = node.load.as_ref().and_then(|load| load.reclaim.as_ref());
+        let Some(reclaim) = reclaim.filter(|reclaim| reclaim.write_delay_ms > 0) else { continue };
+        parts.push(format!(
+            "  node {} delays writes by {} ms: keys expire or are deleted faster than reclaim \
+             erases them ({} wait). Write less, or add nodes",
+            short(node.id),
+            reclaim.write_delay_ms,
+            bytes(reclaim.backlog_bytes)
+        ));
+    }
     if !status.nodes.is_empty() {
         let titles = [
             "ST", "NODE", "MACHINE", "ZONE", "DC", "OWNS", "KEYS", "LOAD", "HTTP", "ADMIN",

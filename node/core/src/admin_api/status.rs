@@ -328,17 +328,20 @@ pub struct PressureLoad {
 pub struct ReclaimLoad {
     /// The generation that the node reached.
     pub generation: u64,
-    /// Tombstones that its last pass saw in the partitions whose turn it led.
+    /// Tombstones that its last pass saw in the partitions that it leads.
     pub tombstones: u64,
     /// Keys of which all owners confirmed what may go, tombstones or rows, and that wait for the generations to
     /// pass.
     pub waiting: u64,
-    /// Deleted and expired keys of those partitions that are older than `reclaim.min_age` and not erased yet.
+    /// Deleted and expired keys of those partitions that are not erased yet.
     #[serde(default)]
     pub backlog: u64,
-    /// Their size.
+    /// Their size, estimated from the last scan.
     #[serde(default)]
     pub backlog_bytes: u64,
+    /// How long each write through the node waits because reclaim is falling behind.
+    #[serde(default)]
+    pub write_delay_ms: u64,
     /// Tombstones that it erased since it started.
     pub erased: u64,
     /// Rows that it dropped from causal contexts since it started: of writers that ended long ago.

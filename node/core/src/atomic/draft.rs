@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::version::register::RECEIPTS_MAX;
 use crate::version::{
     Actor, Ballot, CodecError, Context, Dot, Key, Leaf, Payload, Register, Sibling, SiblingSet,
-    Stamp,
+    Stamp, Timing,
 };
 
 /// How long a plain write may take, clock skew included, and still be ordered among the atomic ones.
@@ -33,6 +33,8 @@ pub struct Terms {
     pub now_ms: u64,
     /// See the module. With the skew of clocks, it must stay below the age at which tombstones are erased.
     pub window_ms: u64,
+    /// Whether a write may start a [timeline](crate::version::Timeline) in its key.
+    pub timed: bool,
 }
 
 /// What became of the earlier attempts of a batch.
@@ -139,19 +141,19 @@ impl Draft {
     /// Writes what commands did to [`Self::key`]. The draft must not have changed since.
     pub fn apply(&mut self, key: Key) {
         if let Some(change) = key.change(&self.set) {
-            self.put(change.covers, change.leaves);
+            self.put(change.covers, change.leaves, change.timing);
         }
     }
 
     /// Writes `leaves` in the place of what `covers` names. Returns the dot of the last.
     pub fn write(&mut self, covers: Context, leaves: Vec<Leaf>) -> Dot {
-        let dot = self.put(covers, leaves);
+        let dot = self.put(covers, leaves, Timing::of(&self.set, self.terms.now_ms));
         // Its TTL may be over already, and the next command of the batch would find it gone.
         self.expire();
         dot
     }
 
-    fn put(&mut self, mut covers: Context, mut leaves: Vec<Leaf>) -> Dot {
+    fn put(&mut self, mut covers: Context, mut leaves: Vec<Leaf>, timing: Timing) -> Dot {
         let (stamp, actor) = self.rank();
         // Those that keep an older timestamp must not outrank the others.
         leaves.sort_by_key(|leaf| leaf.stamp.is_none());
@@ -169,7 +171,12 @@ impl Draft {
         }
         let delta =
             SiblingSet::from_parts(covers, siblings.into()).expect("every dot was inserted");
-        self.changed |= self.set.merge_in(&delta.in_incarnation(self.set.incarnation()));
+        let delta = delta.in_incarnation(self.set.incarnation());
+        let is_timed = self.terms.timed || !self.set.timeline().is_empty();
+        self.changed |= self.set.merge_in(&delta);
+        if is_timed {
+            self.set.add_timeline(&timing.timeline(&delta, &self.set, stamp));
+        }
         self.register.last
     }
 
@@ -196,7 +203,7 @@ impl Draft {
         let now_ms = self.terms.now_ms;
         if !self.terms.keeps_siblings {
             if let Some(change) = Key::expiry(&self.set, now_ms) {
-                self.put(change.covers, change.leaves);
+                self.put(change.covers, change.leaves, change.timing);
             }
             return;
         }
@@ -204,10 +211,8 @@ impl Draft {
         if dead().any(|(_, sibling)| sibling.expires_ms.is_some()) {
             let mut covers = Context::new();
             dead().for_each(|(dot, _)| covers.insert(*dot));
-            self.put(
-                covers,
-                vec![Leaf { payload: Payload::Tombstone, ends_ms: None, stamp: None }],
-            );
+            let tombstone = Leaf { payload: Payload::Tombstone, ends_ms: None, stamp: None };
+            self.put(covers, vec![tombstone], Timing::default());
         }
     }
 

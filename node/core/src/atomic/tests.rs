@@ -10,8 +10,13 @@ use crate::version::{
 };
 
 const NOW_MS: u64 = 100_000;
-const TERMS: Terms =
-    Terms { incarnation: 0, keeps_siblings: false, now_ms: NOW_MS, window_ms: WINDOW_MAX_MS };
+const TERMS: Terms = Terms {
+    incarnation: 0,
+    keeps_siblings: false,
+    now_ms: NOW_MS,
+    window_ms: WINDOW_MAX_MS,
+    timed: true,
+};
 
 fn ballot(round: u64, proposer: u64) -> Ballot {
     Ballot { version: 1, round, proposer }
@@ -232,13 +237,13 @@ fn a_value_whose_ttl_is_over_when_it_is_written_is_deleted_too() {
     }
 }
 
-/// Why reclaim must not erase what has only expired, whether or not any command is atomic.
+/// Why reclaim may erase what has only expired, whether or not any command is atomic.
 #[test]
-fn expired_members_outlive_a_partial_erase_unless_a_round_has_deleted_them() {
+fn expired_members_stay_expired_after_a_partial_erase() {
     let added = plain(&SiblingSet::new(), What::Members(vec!["old".into()]), 10, 1);
     let expired = added.merge(&plain(&added, What::Live(Until::Time(3)), 20, 2));
     let after_erase = plain(&SiblingSet::new(), What::Delete, 30, NOW_MS);
-    assert!(expired.shows_nothing(NOW_MS) && !expired.merge(&after_erase).shows_nothing(NOW_MS));
+    assert!(expired.shows_nothing(NOW_MS) && expired.merge(&after_erase).shows_nothing(NOW_MS));
     let deleted = draft(ballot(1, 1), &[&expired]).propose().committed();
     assert!(deleted.merge(&after_erase).shows_nothing(NOW_MS));
 }

@@ -1,24 +1,17 @@
-//! The sets and rows of one partition that its first owner wants erased, from the first confirmation to the end.
+//! What all owners of a partition have confirmed in one round, while it waits to be erased.
 //!
-//! ```text
-//! confirm (every holder: exactly this, durably)  ->  wait (three generations, every member's report)
-//!   ->  agree (nobody offers them any more)      ->  erase (each holder what is still equal)
-//! ```
-//!
-//! A set that one holder does not confirm leaves the batch; the others go on. A new document, a start of
-//! a holder or a lost table ends the batch: its sets are found again later. A batch is bounded by
-//! [`ITEMS_MAX`] and [`BYTES_MAX`].
+//! The wait lasts minutes, so a batch does not name its records. It has a [`Watermark`] for each
+//! owner, and remembers only the exceptions: the keys on which the owners differed. A new document, a
+//! restart of an owner or a lost SSTable ends the batch, and the next round finds its records again.
 
 use std::collections::BTreeMap;
 
-use super::message::{Item, Term};
+use super::message::{Erasure, OwnerState, Page, SpentRows, Watermark};
 use super::rule::{Margins, Report, Wait};
 use crate::id::NodeId;
 
-/// Sets in one batch.
-pub const ITEMS_MAX: usize = 1_024;
-/// Bytes of one batch.
-pub const BYTES_MAX: usize = 256 * 1024;
+/// Exceptions in one message.
+const EXEMPT_PER_PAGE: usize = 4_096;
 
 /// Why a member holds up what could be erased.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,20 +43,35 @@ pub enum Due {
 #[derive(Debug, Clone)]
 pub struct Batch {
     document: u64,
+    /// The highest generation among the confirmations.
     confirmed: u64,
-    terms: BTreeMap<NodeId, Term>,
-    items: Vec<Item>,
+    cutoff_ms: u64,
+    owners: BTreeMap<NodeId, OwnerState>,
+    /// The records up to this ring hash were compared, and all exceptions among them are known.
+    last_hash: Option<u64>,
+    /// Ascending.
+    exempt: Vec<u64>,
+    /// Whether the exceptions have outgrown their memory, so that the batch takes no more pages.
+    is_full: bool,
+    records: u64,
+    rows: Vec<SpentRows>,
 }
 
 impl Batch {
-    /// Sets that this node holds and looked for under the document of this epoch.
-    pub fn new(document: u64, items: Vec<Item>) -> Self {
-        Self { document, confirmed: 0, terms: BTreeMap::new(), items }
-    }
-
-    /// The sets that all who were asked so far confirmed.
-    pub fn items(&self) -> &[Item] {
-        &self.items
+    /// An empty batch under the document of this epoch. The slowest clock sets the cutoff.
+    pub fn new(document: u64, owners: BTreeMap<NodeId, OwnerState>, min_age_ms: u64) -> Self {
+        let now_ms = owners.values().map(|owner| owner.now_ms).min().unwrap_or(0);
+        Self {
+            document,
+            confirmed: owners.values().map(|owner| owner.generation).max().unwrap_or(0),
+            cutoff_ms: now_ms.saturating_sub(min_age_ms),
+            owners,
+            last_hash: None,
+            exempt: Vec::new(),
+            is_full: false,
+            records: 0,
+            rows: Vec::new(),
+        }
     }
 
     /// Epoch of the document.
@@ -71,41 +79,91 @@ impl Batch {
         self.document
     }
 
-    /// What a holder confirmed under; none where it did not yet.
-    pub fn term(&self, holder: NodeId) -> Option<Term> {
-        self.terms.get(&holder).copied()
+    /// As they were when the round began.
+    pub fn owners(&self) -> &BTreeMap<NodeId, OwnerState> {
+        &self.owners
     }
 
-    /// A holder confirmed, at this generation, the sets that are true in `holds`; the others leave the
-    /// batch and are returned. An answer of another length confirms nothing.
-    pub fn confirm(
+    /// The records of an owner that belong to the batch, unless they are exempt.
+    pub fn watermark(&self, owner: NodeId) -> Watermark {
+        let sequence = self.owners.get(&owner).map_or(0, |owner| owner.sequence);
+        Watermark { sequence, cutoff_ms: self.cutoff_ms }
+    }
+
+    /// How many dead records wait.
+    pub fn records(&self) -> u64 {
+        self.records
+    }
+
+    /// The rows that wait.
+    pub fn rows(&self) -> &[SpentRows] {
+        &self.rows
+    }
+
+    /// Compares the next page of every owner, up to `last_hash`, which all of them have reached.
+    /// Returns the ring hashes on which they differ, each with the index of a page that has it.
+    pub fn compare(
         &mut self,
-        holder: NodeId,
-        (generation, term): (u64, Term),
-        holds: &[bool],
-    ) -> Vec<Item> {
-        self.terms.insert(holder, term);
-        self.confirmed = self.confirmed.max(generation);
-        self.keep(holds)
-    }
-
-    /// Keeps the sets that are true; returns the others.
-    pub fn keep(&mut self, kept: &[bool]) -> Vec<Item> {
-        let whole = kept.len() == self.items.len();
-        let items = std::mem::take(&mut self.items);
-        let mut left = Vec::new();
-        for (place, item) in items.into_iter().enumerate() {
-            match whole && kept[place] {
-                true => self.items.push(item),
-                false => left.push(item),
+        pages: &[Page],
+        last_hash: u64,
+        exempt_max: usize,
+    ) -> Vec<(u64, usize)> {
+        let lists =
+            Vec::from_iter(pages.iter().map(|page| {
+                &page.dead[..page.dead.partition_point(|(hash, _)| *hash <= last_hash)]
+            }));
+        let mut differing = Vec::new();
+        if lists.iter().any(|list| *list != lists[0]) {
+            for (index, list) in lists.iter().enumerate() {
+                let is_everywhere =
+                    |record| lists.iter().all(|other| other.binary_search(record).is_ok());
+                let own = list.iter().filter(|record| !is_everywhere(record));
+                differing.extend(own.map(|(hash, _)| (*hash, index)));
             }
+            differing.sort_unstable();
+            differing.dedup_by_key(|(hash, _)| *hash);
         }
-        left
+        if !self.is_full {
+            let room = exempt_max.saturating_sub(self.exempt.len());
+            self.exempt.extend(differing.iter().take(room).map(|(hash, _)| *hash));
+            self.is_full = differing.len() > room;
+            let last = differing.get(room).map_or(Some(last_hash), |(hash, _)| hash.checked_sub(1));
+            let is_taken = |(hash, _): &&(u64, u64)| {
+                Some(*hash) <= last && self.exempt.binary_search(hash).is_err()
+            };
+            self.records +=
+                lists.first().map_or(0, |all| all.iter().filter(is_taken).count()) as u64;
+            self.last_hash = last;
+        }
+        differing
     }
 
-    /// Puts back items that were taken out after all had confirmed them.
-    pub(super) fn add_confirmed(&mut self, items: impl Iterator<Item = Item>) {
-        self.items.extend(items);
+    /// Adds rows that all owners have confirmed, the last of them at this generation.
+    pub fn add_rows(&mut self, rows: Vec<SpentRows>, generation: u64) {
+        self.confirmed = self.confirmed.max(generation);
+        self.rows.extend(rows);
+    }
+
+    /// What an owner is to erase in a page that begins at `from_hash`, and the ring hash at which
+    /// that page must end so that its exceptions fit into a message.
+    pub fn erasure(&self, owner: NodeId, from_hash: u64) -> Option<(Erasure, u64)> {
+        let last_hash = self.last_hash.filter(|last| *last >= from_hash && self.records > 0)?;
+        let exempt = &self.exempt[self.exempt.partition_point(|hash| *hash < from_hash)..];
+        let page_end = exempt.get(EXEMPT_PER_PAGE).map_or(u64::MAX, |hash| hash - 1);
+        let erasure = Erasure {
+            watermark: self.watermark(owner),
+            last_hash: last_hash.min(page_end),
+            exempt: exempt.iter().copied().take(EXEMPT_PER_PAGE).collect(),
+        };
+        Some((erasure, page_end))
+    }
+
+    /// Whether the confirmations still hold, given the owners as a later round has found them.
+    pub fn is_valid_in(&self, later: &Self) -> bool {
+        fn terms(batch: &Batch) -> impl Iterator<Item = impl PartialEq> {
+            batch.owners.iter().map(|(node, owner)| (*node, owner.term))
+        }
+        self.document == later.document && terms(self).eq(terms(later))
     }
 
     /// Whether the batch may be erased, given this node's generation and document, the holders of the
@@ -116,7 +174,7 @@ impl Batch {
         holders: &[NodeId],
         reports: &BTreeMap<NodeId, Option<Report>>,
     ) -> Due {
-        let confirmed = holders.iter().all(|holder| self.terms.contains_key(holder));
+        let confirmed = holders.iter().all(|holder| self.owners.contains_key(holder));
         if document != self.document || !confirmed || holders.is_empty() {
             return Due::Void;
         }
@@ -164,19 +222,26 @@ impl From<Wait> for Hold {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::reclaim::{Goes, Held};
-    use bytes::Bytes;
+    use crate::reclaim::{Held, Term};
 
     fn node(number: u8) -> NodeId {
         NodeId::from_bytes([number; 16])
     }
 
-    fn item(number: u8) -> Item {
-        let key = Bytes::copy_from_slice(&[number]);
-        Item { bucket: Bytes::from_static(b"b"), key, goes: Goes::Set([number; 16]) }
+    /// Owner n is at sequence number 100 n, and its clock is n seconds ahead.
+    fn batch(generations: &[u64]) -> Batch {
+        let owner = |(number, generation): (u8, &u64)| {
+            let (sequence, now_ms) = (100 * u64::from(number), 9_000 + 1_000 * u64::from(number));
+            let (generation, term) = (*generation, Term { boot: 1, lost: 0 });
+            let state = OwnerState { generation, term, sequence, now_ms, tag: 0, has_dead: true };
+            (node(number), state)
+        };
+        Batch::new(7, (1..).zip(generations).map(owner).collect(), 3_000)
     }
 
-    const TERM: Term = Term { boot: 1, lost: 0 };
+    fn page(dead: &[(u64, u64)]) -> Page {
+        Page { dead: dead.to_vec(), ..Page::default() }
+    }
 
     fn reports(generations: &[Option<u64>]) -> BTreeMap<NodeId, Option<Report>> {
         let report = |g: &Option<u64>| {
@@ -186,14 +251,11 @@ mod tests {
     }
 
     #[test]
-    fn only_what_all_holders_confirmed_is_erased_three_generations_after_the_last() {
+    fn batch_is_erased_three_generations_after_the_last_confirmation() {
         let holders = [node(1), node(2)];
-        let mut batch = Batch::new(7, vec![item(1), item(2), item(3)]);
-        assert!(batch.confirm(node(1), (4, TERM), &[true; 3]).is_empty());
         let all = reports(&[Some(9), Some(9), Some(9)]);
-        assert_eq!(batch.due((9, 7), &holders, &all), Due::Void, "one did not confirm");
-        assert_eq!(batch.confirm(node(2), (5, TERM), &[true, false, true]), [item(2)]);
-        assert_eq!(batch.items(), [item(1), item(3)]);
+        assert_eq!(batch(&[4]).due((9, 7), &holders, &all), Due::Void, "one did not confirm");
+        let mut batch = batch(&[4, 5]);
         assert_eq!(batch.due((8, 7), &holders, &all), Due::Now(8));
         assert_eq!(batch.due((7, 7), &holders, &all), Due::Soon);
         assert_eq!(batch.due((8, 8), &holders, &all), Due::Void, "another document");
@@ -201,12 +263,13 @@ mod tests {
         let held = vec![(node(2), Hold::Generation), (node(3), Hold::Unheard)];
         assert_eq!(batch.due((8, 7), &holders, &down), Due::Held(held));
         assert_eq!(batch.due((8, 7), &holders, &BTreeMap::new()), Due::Soon, "no members");
+        batch.add_rows(Vec::new(), 6);
+        assert_eq!(batch.due((9, 7), &holders, &all), Due::Now(9));
     }
 
     #[test]
     fn a_member_that_keeps_or_kept_copies_holds_up() {
-        let mut batch = Batch::new(7, vec![item(1)]);
-        batch.confirm(node(1), (4, TERM), &[true]);
+        let batch = batch(&[4]);
         let mut all = reports(&[Some(9), Some(9)]);
         let mut held = Held::default();
         held.note(9, Some(5));
@@ -220,9 +283,40 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_of_another_length_confirms_nothing() {
-        let mut batch = Batch::new(7, vec![item(1), item(2)]);
-        assert_eq!(batch.confirm(node(1), (4, TERM), &[true]).len(), 2);
-        assert!(batch.items().is_empty());
+    fn batch_exempts_every_key_that_is_not_equal_on_all_owners() {
+        let mut batch = batch(&[4, 4]);
+        // 2 differs, 3 and 4 are on one owner only, and the second owner has not read as far as 9.
+        let pages = [page(&[(1, 1), (2, 1), (3, 1), (9, 1)]), page(&[(1, 1), (2, 7), (4, 1)])];
+        assert_eq!(batch.compare(&pages, 8, 100), [(2, 0), (3, 0), (4, 1)]);
+        let watermark = Watermark { sequence: 200, cutoff_ms: 7_000 };
+        let erasure = Erasure { watermark, last_hash: 8, exempt: vec![3, 4] };
+        assert_eq!((batch.records(), batch.erasure(node(2), 3)), (1, Some((erasure, u64::MAX))));
+        assert_eq!(batch.erasure(node(2), 9), None);
+    }
+
+    #[test]
+    fn batch_ends_before_the_first_exception_that_it_cannot_remember() {
+        let mut batch = batch(&[4, 4]);
+        batch.compare(&[page(&[(1, 1), (2, 1), (5, 1), (6, 1)]), page(&[(1, 1), (6, 1)])], 10, 1);
+        batch.compare(&[page(&[(11, 1)]), page(&[(11, 1)])], 20, 1);
+        let (erasure, _) = batch.erasure(node(1), 0).unwrap();
+        assert_eq!((batch.records(), erasure.last_hash, erasure.exempt), (1, 4, vec![2]));
+    }
+
+    #[test]
+    fn batch_ends_a_page_where_its_exceptions_fill_a_message() {
+        let (mut batch, many) = (batch(&[4, 4]), Vec::from_iter((0..5_000).map(|hash| (hash, 1))));
+        batch.compare(&[page(&many), page(&many[..1])], 9_000, 10_000);
+        let (erasure, end) = batch.erasure(node(1), 0).unwrap();
+        assert_eq!((end, erasure.last_hash, erasure.exempt.last()), (4_096, 4_096, Some(&4_096)));
+        assert_eq!(batch.erasure(node(1), end + 1).unwrap().0.exempt.first(), Some(&4_097));
+    }
+
+    #[test]
+    fn batch_is_void_after_a_restart_of_an_owner() {
+        let (earlier, mut later) = (batch(&[4, 4]), batch(&[8, 8]));
+        assert!(earlier.is_valid_in(&later) && !earlier.is_valid_in(&batch(&[8])));
+        later.owners.values_mut().for_each(|owner| owner.term.boot += 1);
+        assert!(!earlier.is_valid_in(&later));
     }
 }

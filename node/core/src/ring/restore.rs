@@ -180,8 +180,13 @@ impl Restores {
 
 /// Whether a node of this version can read a document with restore locks.
 pub fn is_supported_by(version: &str) -> bool {
+    is_at_least(version, (0, 7))
+}
+
+/// Whether a version of Kvasir has at least these major and minor numbers.
+pub fn is_at_least(version: &str, (major, minor): (u32, u32)) -> bool {
     let mut numbers = version.split('.').map(|part| part.parse::<u32>().unwrap_or(0));
-    (numbers.next(), numbers.next()) >= (Some(0), Some(7))
+    (numbers.next(), numbers.next()) >= (Some(major), Some(minor))
 }
 
 #[cfg(test)]

@@ -158,6 +158,17 @@ impl Counters {
                 .any(|tally| tally.with_ttl > tally.usage(Mode::Redis, now_ms).expiring as i64)
     }
 
+    /// How many records show no value at `now_ms`: deleted and expired keys. None unless complete.
+    pub fn dead_records(&self, document: &Document, now_ms: u64) -> Option<u64> {
+        let named = self.buckets.iter().flat_map(|(name, tallies)| {
+            let mode = document.settings(name.as_bytes()).mode;
+            tallies.iter().map(move |(_, tally)| tally.usage(mode, now_ms))
+        });
+        let unnamed = self.unnamed.iter().map(|tally| tally.usage(document.defaults.mode, now_ms));
+        let dead = named.chain(unnamed).map(|usage| usage.records.saturating_sub(usage.keys));
+        self.is_complete().then(|| dead.sum())
+    }
+
     /// Whether every record is counted under the name of its bucket.
     pub fn names_all(&self) -> bool {
         !self.partial && self.unnamed.is_none()

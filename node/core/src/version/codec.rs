@@ -1,4 +1,4 @@
-//! Sets and contexts as bytes, versions 1, 2 and 4; version 3 is in [`super::table`]. Canonical: one value, one encoding.
+//! Sets and contexts as bytes, versions 1, 2 and 4; version 3 is in [`super::table`], and 5 in `timeline`. Canonical: one value, one encoding.
 //!
 //! Canonical bytes matter because trees and digests compare hashes of them, and because whatever
 //! decodes must mean the same on every node. The decoder therefore refuses any byte string that the
@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! set      = version(1) context count sibling*            siblings by rising dot; a later version if it must be
-//!          | 4 fields(1) [incarnation] [register] set     an envelope around versions 1 to 3; fields: 1, 2
+//!          | 4 fields(1) [incarnation] [register] set     an envelope around any other version; fields: 1, 2
 //! context  = count (actor count)* count dot*              vector by rising actor, cloud by rising dot
 //! actor    = tag(8, big-endian) serial
 //! dot      = actor count
@@ -32,6 +32,7 @@ use super::register::{Ballot, Register};
 use super::set::SiblingSet;
 use super::sibling::{Payload, Sibling};
 use super::table::{self, Omitted, TABLE_VERSION};
+use super::timeline::TIMELINE_VERSION;
 use super::version_vector::Context;
 
 /// Versions of the set layout above. Sets that need nothing else are written in the first, so that every version of
@@ -141,7 +142,7 @@ impl SiblingSet {
         }
         let version = self.version();
         out.push(version);
-        if version == TABLE_VERSION {
+        if version >= TABLE_VERSION {
             return table::put_set(out, self, omitted);
         }
         put_context(out, self.context());
@@ -160,6 +161,7 @@ impl SiblingSet {
             Payload::Void | Payload::Field { .. } | Payload::Member(_) => TABLE_VERSION,
         };
         match self.counts().is_empty() && !self.context().misses_counts() {
+            _ if !self.timeline().is_empty() => TIMELINE_VERSION,
             true => self.siblings().values().map(of).max().unwrap_or(SET_VERSION),
             false => TABLE_VERSION,
         }
@@ -198,7 +200,7 @@ impl SiblingSet {
     ) -> Result<Self, CodecError> {
         let (incarnation, register, version) = reader.envelope(Register::read)?;
         let set = match version {
-            TABLE_VERSION => table::read_set(&mut reader, omit)?,
+            TABLE_VERSION.. => table::read_set(&mut reader, version, omit)?,
             _ => reader.set(version)?,
         };
         reader.end()?;
@@ -319,6 +321,10 @@ impl Outline<'_> {
         !self.is_part() && self.flags & FLAG_LIFE == 0
     }
 
+    pub fn is_ttl_change(self) -> bool {
+        self.flags & FLAG_LIFE != 0
+    }
+
     pub fn tells_life(self) -> bool {
         !self.is_part() && self.flags & FLAG_KEPT == 0
     }
@@ -367,7 +373,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The incarnation of a set, and the version of what follows: 1 to 3.
+    /// The incarnation of a set, and the version of what follows, which is no envelope.
     pub(super) fn set_header(&mut self) -> Result<(u64, u8), CodecError> {
         self.envelope(Register::skip).map(|(incarnation, _, version)| (incarnation, version))
     }
@@ -385,13 +391,15 @@ impl<'a> Reader<'a> {
     ) -> Result<(u64, Option<T>, u8), CodecError> {
         let invalid = CodecError::NotCanonical("an envelope is invalid");
         let fields = match self.byte("set")? {
-            version @ SET_VERSION..=TABLE_VERSION => return Ok((0, None, version)),
+            version @ (SET_VERSION..=TABLE_VERSION | TIMELINE_VERSION) => {
+                return Ok((0, None, version));
+            }
             ENVELOPE_VERSION => self.byte("an envelope")?,
             found => {
                 return Err(CodecError::UnknownVersion {
                     what: "set",
                     found,
-                    known: ENVELOPE_VERSION,
+                    known: TIMELINE_VERSION,
                 });
             }
         };
@@ -402,7 +410,9 @@ impl<'a> Reader<'a> {
             (fields & FIELD_INCARNATION != 0).then(|| self.number("an incarnation")).transpose()?;
         let register = (fields & FIELD_REGISTER != 0).then(|| register(self)).transpose()?;
         match self.byte("set")? {
-            version @ SET_VERSION..=TABLE_VERSION if incarnation != Some(0) => {
+            version @ (SET_VERSION..=TABLE_VERSION | TIMELINE_VERSION)
+                if incarnation != Some(0) =>
+            {
                 Ok((incarnation.unwrap_or(0), register, version))
             }
             _ => Err(invalid),

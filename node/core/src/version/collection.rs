@@ -144,13 +144,14 @@ impl SiblingSet {
         sight.kind?;
         let (mut dots, mut newest): (Vec<Dot>, _) = (Vec::new(), Stamp::default());
         let text = sight.text.map(|(dot, _)| dot);
-        for (dot, sibling) in self.siblings().iter().filter(|(_, one)| !sight.is_gone(one)) {
+        for (dot, sibling) in self.siblings().iter().filter(|(dot, one)| !sight.is_gone(**dot, one))
+        {
             if sibling.payload.part().is_some() || text == Some(*dot) {
                 dots.push(*dot);
                 newest = newest.max(sibling.stamp);
             }
         }
-        for run in self.counts().runs().filter(|run| !sight.counts_nothing(run.of)) {
+        for run in self.counts().runs().filter_map(|run| sight.counted(run)) {
             dots.extend([run.first, run.first.actor.dot(run.last)]);
         }
         dots.sort_unstable();

@@ -62,7 +62,12 @@ impl Actor {
 
     /// Whether this is such an actor of `other`.
     pub(super) const fn succeeds(self, other: Self) -> bool {
-        self.tag == other.tag.wrapping_add(1) && self.serial >> (LANE_SHIFT - 1) == 1
+        self.tag == other.tag.wrapping_add(1) && self.is_atomic()
+    }
+
+    /// Whether its serial is one for atomic writes.
+    pub(super) const fn is_atomic(self) -> bool {
+        self.serial >> (LANE_SHIFT - 1) == 1
     }
 
     /// A serial for atomic writes, made of random bits. No node counts that far.

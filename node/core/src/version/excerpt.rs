@@ -8,6 +8,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::codec::{CodecError, Reader};
+use super::dot::Dot;
 use super::hybrid_clock::Stamp;
 use super::record::Record;
 use super::redis_commands::PART_BYTES;
@@ -73,7 +74,7 @@ impl LazySet {
     /// As [`SiblingSet::decode`].
     pub fn of(bytes: &Bytes) -> Result<Self, CodecError> {
         Ok(match Reader::new(bytes).set_header()? {
-            (_, TABLE_VERSION) => Self::Encoded(bytes.clone()),
+            (_, TABLE_VERSION..) => Self::Encoded(bytes.clone()),
             _ => Self::Decoded(SiblingSet::decode_shared(bytes)?),
         })
     }
@@ -148,12 +149,18 @@ impl Names {
         // A stored part takes at least this much beside its name and value.
         const STORED_BYTES: usize = 12;
         let (mut parts, mut members, mut newest) = (0, 0, None::<(Stamp, _, Reader<'_>)>);
+        // Of plain and of atomic writes, whose times differ.
+        let mut oldest = [None::<(Stamp, Dot)>; 2];
         let set = SiblingSet::read_without(Reader::shared(bytes), |entry, reader| {
             let at = *reader;
             let Some(part) = reader.outline().ok().filter(|sibling| sibling.is_part()) else {
                 return false;
             };
             (parts, members) = (parts + 1, members + usize::from(part.is_member()));
+            let oldest = &mut oldest[usize::from(entry.dot.actor.is_atomic())];
+            if oldest.is_none_or(|(stamp, _)| part.stamp < stamp) {
+                *oldest = Some((part.stamp, entry.dot));
+            }
             let (word, bit) = Self::position(part.name);
             let omit = self.bits[word] & bit == 0;
             if omit && newest.as_ref().is_none_or(|(stamp, ..)| *stamp <= part.stamp) {
@@ -169,9 +176,14 @@ impl Names {
         let size = bytes.len()
             + parts * (PART_BYTES - STORED_BYTES)
             + set.counts().runs().len() * PART_BYTES;
-        let all_shown = sight.over_ms.is_none()
+        let all_shown = !sight.expiries.has_expired_setting()
+            && !oldest
+                .iter()
+                .flatten()
+                .any(|(stamp, dot)| sight.expiries.removes_part(*dot, *stamp))
             && (members == 0 || members == parts)
-            && !sight.is_gone(&set.siblings()[&dot]);
+            && !sight.is_gone(dot, &set.siblings()[&dot]);
+        drop(sight);
         (all_shown && size + self.growth <= PARTS_MAX_BYTES).then_some(set)
     }
 }

@@ -32,7 +32,7 @@ use std::borrow::Cow;
 use super::dot::Dot;
 use super::hybrid_clock::Stamp;
 use super::set::SiblingSet;
-use super::sibling::{Payload, Sibling};
+use super::sibling::Sibling;
 use super::version_vector::Context;
 use super::view::{Group, View};
 
@@ -75,17 +75,15 @@ impl SiblingSet {
         if self.has_parts() {
             return self.shown_whole(now_ms);
         }
-        let newest = |of: fn(&Payload) -> bool| {
-            let all = self.siblings().iter().filter(move |(_, sibling)| of(&sibling.payload));
-            all.max_by_key(|(dot, sibling)| (sibling.stamp, **dot))
-        };
-        let (dot, sibling) = newest(|payload| *payload != Payload::Life)?;
-        let life = newest(Payload::tells_life);
-        let expires_ms = life.and_then(|(_, sibling)| sibling.expires_ms);
-        let over = expires_ms.is_some_and(|at| at <= now_ms);
-        sibling.payload.value().filter(|_| !over)?;
+        let sight = self.sight(now_ms);
+        let (dot, sibling) = sight.text?;
         let (stamp, sibling) = (sibling.stamp, Cow::Borrowed(sibling));
-        Some(Group { dots: vec![*dot], stamp, sibling, expires_ms })
+        Some(Group { dots: vec![dot], stamp, sibling, expires_ms: sight.ends_ms })
+    }
+
+    /// Whether [`Self::latest`] shows nothing, without building the value.
+    pub fn shows_no_latest(&self, now_ms: u64) -> bool {
+        self.sight(now_ms).kind.is_none()
     }
 
     /// As [`Self::latest`], in the form in which other buckets are shown: no group or one.

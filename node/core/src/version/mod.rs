@@ -12,11 +12,12 @@
 //! [`lww`] is the reading rule of last-write-wins buckets, [`equal`] how a repeated write leaves no shadow. [`codec`] and
 //! [`table`] lay sets out as bytes, [`record`] is what a replica stores, [`mint`] makes new dots (those of increments on
 //! `lanes`) and judges incoming contexts, [`token`] carries a context through a client, [`shape`] is a set without its
-//! values, [`prune`] drops what a context need not say any more, [`expiry`] frees expired values, and [`summary`]
+//! values, [`prune`] drops what a context need not say any more, [`freeing`] frees expired values, and [`summary`]
 //! tells whether a record counts as a key. [`register`] is the state of atomic operations ([`crate::atomic`]).
 //!
 //! Redis commands: [`step`] says what one does, [`redis_value`] what a key shows, and [`redis_commands`] runs the one on the other, with
 //! the [`number`]s of Redis. [`collection`] is a hash or a set as one value, and an [`excerpt`] a few of its parts.
+//! `expiry` is the rule for TTLs, which needs a [`Timeline`] in the set and a [`Timing`] in each write.
 //!
 //! Theory: the dot kernel of delta-state CRDTs (Almeida, Shoker, Baquero, "Delta State Replicated
 //! Data Types", 2018) used as a multi-value register, and dotted version vectors (Preguiça et al.,
@@ -28,7 +29,8 @@ pub mod counter;
 pub mod dot;
 pub mod equal;
 pub mod excerpt;
-pub mod expiry;
+mod expiry;
+pub mod freeing;
 pub mod hybrid_clock;
 mod lanes;
 pub mod lww;
@@ -46,6 +48,8 @@ mod sorted;
 pub mod step;
 pub mod summary;
 pub mod table;
+mod timeline;
+mod timing;
 pub mod token;
 pub mod version_vector;
 pub mod view;
@@ -69,6 +73,8 @@ pub use sorted::SortedMap;
 pub use step::{Only, Script, Step, Told, Until, What, Wrong};
 pub use summary::{Summary, Visible};
 pub use table::Omitted;
+pub use timeline::Timeline;
+pub use timing::Timing;
 pub use token::{Token, TokenError, TokenKey};
 pub use version_vector::Context;
 pub use view::{Etag, Group, View, Vtag};

@@ -103,7 +103,8 @@ enum Whole {
 struct Wrote {
     whole: Whole,
     life: bool,
-    counts: bool,
+    /// Something beside what stays, such as increments.
+    beside: bool,
     /// Parts that were given a value or taken away.
     names: BTreeSet<Bytes>,
 }
@@ -138,7 +139,7 @@ impl Key {
         if kind.is_none_or(|kind| kind == Kind::Text) && set.counts().is_empty() {
             return key;
         }
-        for sibling in set.siblings().values().filter(|sibling| !sight.is_gone(sibling)) {
+        for (_, sibling) in set.siblings().iter().filter(|(dot, one)| !sight.is_gone(**dot, one)) {
             let Some(name) = sibling.payload.part() else { continue };
             let cell = key.parts.entry(name.clone()).or_default();
             // Dots rise: of equal stamps the last one counts.
@@ -150,7 +151,7 @@ impl Key {
                 (cell.text, cell.stamp) = (Some(value), sibling.stamp);
             }
         }
-        for run in set.counts().runs().filter(|run| !sight.counts_nothing(run.of)) {
+        for run in set.counts().runs().filter_map(|run| sight.counted(run)) {
             let cell = match &run.of.field {
                 None => &mut key.text,
                 Some(name) => key.parts.entry(name.clone()).or_default(),
@@ -177,13 +178,23 @@ impl Key {
         self.bytes + self.text.text.as_ref().map_or(0, Bytes::len)
     }
 
-    /// What removes the entries that have expired by `now_ms`; none unless the key's TTL is over.
+    /// What removes the entries that have expired by `now_ms`; none if there are none.
     pub(crate) fn expiry(set: &SiblingSet, now_ms: u64) -> Option<Change> {
-        set.sight(now_ms).over_ms?;
+        let expiries = set.expiries(now_ms);
+        expiries.last()?;
+        let has_expired = set.siblings().iter().any(|(dot, one)| expiries.removes(*dot, one))
+            || set
+                .counts()
+                .runs()
+                .any(|run| run.first.count <= expiries.removed_count(run.first.actor));
+        if !has_expired {
+            return None;
+        }
         let mut key = Self::of(set, now_ms);
         match key.kind {
             None => key.delete(Whole::All),
-            Some(_) => key.live(Until::Ever),
+            Some(_) if expiries.newest_past().is_some() => key.live(Until::Ever),
+            Some(_) => key.wrote.beside = true,
         }
         key.change(set)
     }
@@ -433,7 +444,7 @@ impl Key {
 
     /// The number of the key, or of a field that may be new.
     fn counter(&mut self, field: Option<&Bytes>) -> Result<&mut Cell, Wrong> {
-        self.wrote.counts = true;
+        self.wrote.beside = true;
         let Some(name) = field else {
             self.kind = Some(Kind::Text);
             return Ok(&mut self.text);
@@ -515,7 +526,7 @@ impl SiblingSet {
     /// Whether a read at `now_ms` shows nothing of it, whatever the mode of its bucket.
     pub fn shows_nothing(&self, now_ms: u64) -> bool {
         match self.is_typed() {
-            true => self.sight(now_ms).kind.is_none(),
+            true => self.shows_no_latest(now_ms),
             false => self.live(now_ms).next().is_none(),
         }
     }

@@ -1,8 +1,8 @@
 //! Resolves a record of a `redis` bucket to its type (string, hash or set), value and TTL at a
 //! given time.
 //!
-//! 1. **TTL** (`life` in identifiers). The latest setting by (timestamp, dot) wins. On expiry the
-//!    key's contents are gone, except for fields and members written later.
+//! 1. **TTL** (`life` in identifiers). The latest setting by (timestamp, dot) is in force. Entries
+//!    that an expiry has removed do not count (`super::expiry`).
 //! 2. **Type.** The latest entry decides: a text, a field or a member. Without entries, increments
 //!    of the key make a string and increments of fields a hash.
 //! 3. **Value.** A string or field is its latest text plus its increments. Increments of a
@@ -14,8 +14,9 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::counter::Counter;
+use super::counter::{Counter, Run};
 use super::dot::Dot;
+use super::expiry::{Expiries, TtlSetting};
 use super::hybrid_clock::Stamp;
 use super::number::{Fraction, integer};
 use super::set::SiblingSet;
@@ -43,7 +44,7 @@ impl Payload {
 }
 
 /// How the entries of a set are to be read at a time.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(super) struct Sight<'a> {
     /// What the key is; none: it is not there.
     pub kind: Option<Kind>,
@@ -51,8 +52,7 @@ pub(super) struct Sight<'a> {
     pub text: Option<(Dot, &'a Sibling)>,
     /// When the key ends.
     pub ends_ms: Option<u64>,
-    /// When it ended. What was written since is there.
-    pub over_ms: Option<u64>,
+    pub expiries: Expiries<'a>,
 }
 
 type Entry<'a> = (Stamp, Dot, &'a Sibling);
@@ -64,38 +64,38 @@ fn raise<'a>(newest: &mut Option<Entry<'a>>, entry: Entry<'a>) {
 }
 
 impl SiblingSet {
+    /// The expiries up to `now_ms` (Unix milliseconds).
+    pub(super) fn expiries(&self, now_ms: u64) -> Expiries<'_> {
+        let settings = self.siblings().iter().filter_map(TtlSetting::of);
+        Expiries::new(settings.collect(), self.timeline(), now_ms)
+    }
+
     /// What the key is at `now_ms` (Unix milliseconds).
     pub(super) fn sight(&self, now_ms: u64) -> Sight<'_> {
-        let (mut text, mut life, mut part) = (None, None, None);
+        let (expiries, mut text, mut part) = (self.expiries(now_ms), None, None);
         for (&dot, sibling) in self.siblings() {
             let entry = (sibling.stamp, dot, sibling);
-            if sibling.payload.tells_life() {
-                raise(&mut life, entry);
-            }
             if sibling.payload.is_text() {
                 raise(&mut text, entry);
+            } else if sibling.payload.part().is_some() && !expiries.removes(dot, sibling) {
+                raise(&mut part, entry);
             }
         }
-        let ends_ms = life.and_then(|(.., sibling)| sibling.expires_ms);
-        let over_ms = ends_ms.filter(|at| *at <= now_ms);
-        let mut sight = Sight { kind: None, text: None, ends_ms: None, over_ms };
-        for (&dot, sibling) in self.siblings() {
-            if sibling.payload.part().is_some() && !sight.is_over(sibling) {
-                raise(&mut part, (sibling.stamp, dot, sibling));
-            }
-        }
-        let text =
-            text.filter(|(.., sibling)| over_ms.is_none() && sibling.payload.value().is_some());
+        let text = text.filter(|(_, dot, text)| text.has_value() && !expiries.removes(*dot, text));
         let newest = text.into_iter().chain(part).max_by_key(|(stamp, dot, _)| (*stamp, *dot));
-        sight.kind = match newest {
+        let kind = match newest {
             Some((.., sibling)) => sibling.payload.kind(),
-            None if over_ms.is_some() => None,
-            None => self.counts().runs().map(|run| run.of.kind()).min(),
+            None => {
+                let is_left = |run: &Run<'_>| run.last > expiries.removed_count(run.first.actor);
+                self.counts().runs().filter(is_left).map(|run| run.of.kind()).min()
+            }
         };
-        sight.text =
-            text.filter(|_| sight.kind == Some(Kind::Text)).map(|(_, dot, one)| (dot, one));
-        sight.ends_ms = ends_ms.filter(|_| over_ms.is_none() && sight.kind.is_some());
-        sight
+        Sight {
+            kind,
+            text: text.filter(|_| kind == Some(Kind::Text)).map(|(_, dot, one)| (dot, one)),
+            ends_ms: kind.and(expiries.current()).and_then(|ttl| ttl.deadline_ms),
+            expiries,
+        }
     }
 }
 
@@ -107,20 +107,18 @@ impl Counter {
 }
 
 impl Sight<'_> {
-    /// Whether it went with the life of the key.
-    fn is_over(&self, sibling: &Sibling) -> bool {
-        let late = |at| sibling.payload.part().is_some() && sibling.stamp.millis() >= at;
-        self.over_ms.is_some_and(|at| !late(at))
+    /// Whether nothing of an entry is shown, since it has expired or is of another type.
+    pub fn is_gone(&self, dot: Dot, sibling: &Sibling) -> bool {
+        sibling.payload.kind().is_some_and(|kind| self.kind != Some(kind))
+            || self.expiries.removes(dot, sibling)
     }
 
-    /// Whether nothing of an entry is shown, since the key is over or of another type.
-    pub fn is_gone(&self, sibling: &Sibling) -> bool {
-        self.is_over(sibling) || sibling.payload.kind().is_some_and(|kind| self.kind != Some(kind))
-    }
-
-    /// The same for increments.
-    pub fn counts_nothing(&self, of: &Counter) -> bool {
-        self.over_ms.is_some() || self.kind != Some(of.kind())
+    /// The end of a run of increments that counts.
+    pub fn counted<'r>(&self, run: Run<'r>) -> Option<Run<'r>> {
+        let removed = self.expiries.removed_count(run.first.actor);
+        let first = run.first.max(run.first.actor.dot(removed.checked_add(1)?));
+        (self.kind == Some(run.of.kind()) && first.count <= run.last)
+            .then_some(Run { first, ..run })
     }
 }
 

@@ -11,6 +11,8 @@
 //!
 //! The Paxos state of the key travels with it, and the newer one is kept ([`super::register`]).
 //!
+//! So does its timeline, which merges by maximum.
+//!
 //! Invariant: the context covers the dot of every sibling and of every increment. It holds by construction; the decoder
 //! refuses bytes that break it.
 
@@ -19,6 +21,7 @@ use super::dot::{Actor, Dot};
 use super::register::Register;
 use super::sibling::Sibling;
 use super::sorted::SortedMap;
+use super::timeline::Timeline;
 use super::version_vector::Context;
 
 /// A causal context and the siblings among its dots that nothing superseded.
@@ -29,6 +32,8 @@ pub struct SiblingSet {
     counts: Counts,
     incarnation: u64,
     register: Option<Box<Register>>,
+    /// Never an empty one.
+    timeline: Option<Box<Timeline>>,
 }
 
 impl SiblingSet {
@@ -40,6 +45,7 @@ impl SiblingSet {
             counts: Counts::new(),
             incarnation: 0,
             register: None,
+            timeline: None,
         }
     }
 
@@ -93,6 +99,33 @@ impl SiblingSet {
         self.register().is_some_and(|register| register.open.is_some())
     }
 
+    /// What expiry needs to know beside the siblings.
+    pub fn timeline(&self) -> &Timeline {
+        self.timeline.as_deref().unwrap_or(Timeline::EMPTY)
+    }
+
+    /// The same content, which had no timeline, with this one.
+    #[must_use]
+    pub(super) fn with_timeline(mut self, timeline: Timeline) -> Self {
+        self.timeline = Some(timeline).filter(|timeline| !timeline.is_empty()).map(Box::new);
+        self
+    }
+
+    /// Merges a timeline, and drops what it says about superseded TTL settings.
+    pub(crate) fn add_timeline(&mut self, other: &Timeline) {
+        if self.timeline.is_none() && other.is_empty() {
+            return;
+        }
+        let mut timeline = self.timeline.take().unwrap_or_default();
+        timeline.join(other);
+        timeline.ttls.retain(|dot| !self.is_superseded(dot));
+        self.timeline = Some(timeline).filter(|timeline| !timeline.is_empty());
+    }
+
+    pub(super) fn is_superseded(&self, dot: &Dot) -> bool {
+        self.context.covers(dot) && !self.siblings.contains_key(dot)
+    }
+
     /// The context must cover the dot.
     pub(super) fn insert(&mut self, dot: Dot, sibling: Sibling) {
         self.siblings.insert(dot, sibling);
@@ -129,7 +162,7 @@ impl SiblingSet {
 
     /// Whether nothing was ever written or proposed here. A set of tombstones is not empty.
     pub fn is_empty(&self) -> bool {
-        self.context.is_empty() && self.register.is_none()
+        self.context.is_empty() && self.register.is_none() && self.timeline.is_none()
     }
 
     /// The siblings that a read at `now_ms` (Unix milliseconds) shows.
@@ -140,7 +173,11 @@ impl SiblingSet {
 
     /// This set without the rows of these actors, none of which has a sibling.
     pub(super) fn without(mut self, actors: impl Iterator<Item = Actor>) -> Self {
-        actors.for_each(|actor| self.context.forget(&actor));
+        for actor in actors {
+            self.context.forget(&actor);
+            self.timeline.iter_mut().for_each(|timeline| timeline.forget(actor));
+        }
+        self.timeline.take_if(|timeline| timeline.is_empty());
         self
     }
 
@@ -186,7 +223,9 @@ impl SiblingSet {
             self.context.join(&other.context);
             changed = true;
         }
-        changed
+        let before = (!changed).then(|| self.timeline.clone());
+        self.add_timeline(other.timeline());
+        before.is_none_or(|before| before != self.timeline)
     }
 
     /// Merges the increments of `other`, whose context is not joined yet; says whether they changed.

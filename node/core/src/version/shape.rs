@@ -45,7 +45,8 @@ impl SiblingSet {
             counts.add(Run { of: &Counter { field, down: run.of.down }, ..run });
         }
         let set = set.and_then(|set| set.with_counts(counts));
-        Shape(set.expect("the dots are those of a set").in_incarnation(self.incarnation()))
+        let set = set.expect("the dots are those of a set").with_timeline(self.timeline().clone());
+        Shape(set.in_incarnation(self.incarnation()))
     }
 }
 
@@ -96,8 +97,8 @@ impl Shape {
             return self.0.latest_view(now_ms);
         }
         let sight = self.0.sight(now_ms);
-        let shown = self.0.siblings().values().filter(|sibling| !sight.is_gone(sibling));
-        let bytes: u64 = shown.map(|sibling| marked_bytes(&sibling.payload)).sum();
+        let shown = self.0.siblings().iter().filter(|(dot, one)| !sight.is_gone(**dot, one));
+        let bytes: u64 = shown.map(|(_, sibling)| marked_bytes(&sibling.payload)).sum();
         // A number that has no text has at least a digit.
         let bytes = Bytes::copy_from_slice(&bytes.max(1).to_be_bytes());
         let value = |_: &SiblingSet| Payload::Value { bytes, content_type: None };
@@ -130,6 +131,7 @@ impl Shape {
         }
         SiblingSet::from_parts(self.0.context().clone(), found.collect::<Option<_>>()?)?
             .in_incarnation(self.0.incarnation())
+            .with_timeline(self.0.timeline().clone())
             .with_counts(counts)
     }
 

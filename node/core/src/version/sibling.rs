@@ -109,7 +109,7 @@ impl Payload {
 }
 
 impl Sibling {
-    /// What remains of a field or member whose bytes were freed ([`super::expiry`]). No write has this stamp.
+    /// What remains of a field or member whose bytes were freed ([`super::freeing`]). No write has this stamp.
     pub(super) const FREED_PART: Self =
         Self { stamp: Stamp(0), expires_ms: None, payload: Payload::Void };
 

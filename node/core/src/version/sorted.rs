@@ -69,6 +69,24 @@ impl<K: Ord, V> SortedMap<K, V> {
         self.0.retain(|(key, _)| keep(key));
     }
 
+    /// Adds the entries of another map. Where both have a key, `merge` combines the values.
+    pub(super) fn join(&mut self, other: &Self, merge: impl Fn(&mut V, &V))
+    where
+        K: Clone,
+        V: Clone,
+    {
+        let mut new = Vec::new();
+        for (key, value) in other {
+            match self.get_mut(key) {
+                Some(own) => merge(own, value),
+                None => new.push((key.clone(), value.clone())),
+            }
+        }
+        if !new.is_empty() {
+            self.extend(new);
+        }
+    }
+
     fn place(&self, key: &K) -> Result<usize, usize> {
         self.0.binary_search_by(|(known, _)| known.cmp(key))
     }

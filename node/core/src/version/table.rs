@@ -18,6 +18,7 @@ use super::codec::{CodecError, Reader, put_number, put_sibling, room_for};
 use super::counter::{Counter, Counts, Run};
 use super::dot::{Actor, Dot};
 use super::set::SiblingSet;
+use super::timeline::{TIMELINE_VERSION, Timeline};
 use super::version_vector::Context;
 
 /// Version of the layout above.
@@ -96,6 +97,8 @@ pub(super) fn put_rows(out: &mut Vec<u8>, context: &Context) -> Vec<Actor> {
 
 /// Appends a set behind its version.
 pub(super) fn put_set(out: &mut Vec<u8>, set: &SiblingSet, Omitted(stretches): &Omitted<'_>) {
+    let timeline = Some(set.timeline()).filter(|timeline| !timeline.is_empty());
+    timeline.inspect(|timeline| timeline.put_head(out));
     let actors = put_rows(out, set.context());
     let mut place = places(&actors);
     put_number(
@@ -127,6 +130,7 @@ pub(super) fn put_set(out: &mut Vec<u8>, set: &SiblingSet, Omitted(stretches): &
             out.extend_from_slice(name);
         }
     }
+    timeline.inspect(|timeline| timeline.put_tail(out, &actors));
 }
 
 /// The places of the actors of dots that rise, as their places do.
@@ -141,8 +145,12 @@ fn places(actors: &[Actor]) -> impl FnMut(&Dot) -> u64 + '_ {
 /// Reads what stands behind the version of a set, which ends where the reader ends.
 pub(super) fn read_set<'a>(
     reader: &mut Reader<'a>,
+    version: u8,
     mut omit: impl FnMut(Entry<'a>, &mut Reader<'a>) -> bool,
 ) -> Result<SiblingSet, CodecError> {
+    let has_timeline = version == TIMELINE_VERSION;
+    let mut timeline =
+        if has_timeline { Timeline::read_head(reader)? } else { Timeline::default() };
     let (context, actors) = rows(reader)?;
     let count = reader.count("siblings", SIBLING_MIN_BYTES)?;
     let mut siblings = room_for(count);
@@ -176,11 +184,18 @@ pub(super) fn read_set<'a>(
     let uncovered = CodecError::NotCanonical("a stored dot is not in the causal context");
     let set =
         SiblingSet::from_parts(context, siblings.into()).and_then(|set| set.with_counts(counts));
-    set.ok_or(uncovered)
+    let set = set.ok_or(uncovered)?;
+    if has_timeline {
+        timeline.read_tail(reader, &actors)?;
+    }
+    if timeline.ttls.keys().any(|dot| set.is_superseded(dot)) {
+        return Err(CodecError::NotCanonical("a timeline names a superseded TTL"));
+    }
+    Ok(set.with_timeline(timeline))
 }
 
 #[inline(always)]
-fn dot(reader: &mut Reader<'_>, actors: &[Actor]) -> Result<Dot, CodecError> {
+pub(super) fn dot(reader: &mut Reader<'_>, actors: &[Actor]) -> Result<Dot, CodecError> {
     let place = reader.number("an actor index")?;
     let actor = usize::try_from(place).ok().and_then(|place| actors.get(place));
     let unknown = CodecError::NotCanonical("an actor index is out of range");
@@ -219,6 +234,17 @@ pub(super) fn rows(reader: &mut Reader<'_>) -> Result<(Context, Vec<Actor>), Cod
     }
     let unfolded = CodecError::NotCanonical("there is no gap between two runs");
     Ok((Context::from_canonical(vector.into(), cloud).ok_or(unfolded)?, actors))
+}
+
+/// Passes over a run of increments, and returns its last dot.
+pub(super) fn skip_run(reader: &mut Reader<'_>, actors: &[Actor]) -> Result<Dot, CodecError> {
+    let first = dot(reader, actors)?;
+    let last = first.count.saturating_add(reader.number("the length of a run")?);
+    if reader.byte("the target of increments")? & FLAG_FIELD != 0 {
+        let length = reader.count("the name of a field", 1)?;
+        reader.take(length, "the name of a field")?;
+    }
+    Ok(first.actor.dot(last))
 }
 
 fn counter(reader: &mut Reader<'_>) -> Result<Counter, CodecError> {

@@ -13,8 +13,13 @@ use kvasir_core::version::{Ballot, Key, Only, SiblingSet, Step, What};
 use super::replica::decode;
 use super::rules::Weakness;
 
-const TERMS: Terms =
-    Terms { incarnation: 0, keeps_siblings: false, now_ms: 0, window_ms: WINDOW_MAX_MS };
+const TERMS: Terms = Terms {
+    incarnation: 0,
+    keeps_siblings: false,
+    now_ms: 0,
+    window_ms: WINDOW_MAX_MS,
+    timed: true,
+};
 /// Each attempt is above the ceiling that the one before may have raised.
 const ROUNDS_APART: u64 = 1 << 40;
 

@@ -90,7 +90,7 @@ fn assert_reached(counts: &Counts, events: &[&str]) {
 fn atomic_commands_are_linearizable() {
     let counts = holds(ATOMIC_ONLY, 0..SHORT);
     assert_reached(&counts, &["unknown", "promise evicted", "receipt forgotten", "disk lost"]);
-    assert_reached(&counts, &["slot advanced", "stripped", "erased", "folded", "freed"]);
+    assert_reached(&counts, &["slot advanced", "erased", "folded", "freed"]);
 }
 
 #[test]

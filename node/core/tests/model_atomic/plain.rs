@@ -1,7 +1,7 @@
 //! Plain commands, as `node/src/coordinator` and `node/src/replica/order.rs` run them at a strict quorum.
 
 use kvasir_core::version::{
-    Change, Context, Key, Leaf, Minted, Minter, Outranked, Sibling, SiblingSet, Stamp,
+    Change, Context, Key, Leaf, Minted, Minter, Outranked, Sibling, SiblingSet, Stamp, Timing,
 };
 
 use super::commands::{Answer, Content, Verb};
@@ -36,7 +36,8 @@ impl World<'_> {
                 let mut answer = Answer { found, ..Answer::default() };
                 answer.left.content = Content::Set([command.value()].into());
                 task.answers = vec![answer];
-                self.write(task, Change { covers, leaves, counts: vec![], above: Stamp(0) });
+                let (above, timing) = (Stamp(0), Timing::default());
+                self.write(task, Change { covers, leaves, counts: vec![], above, timing });
             }
             (Phase::Waiting | Phase::Reading, _) => self.read(task),
             (phase, _) => self.broadcast(task, phase, &Request::Store(task.out.clone())),
@@ -114,17 +115,19 @@ impl World<'_> {
         let mut covers = task.plain.covers.clone();
         covers.join(held.context());
         let above = task.plain.above.max(held.top().map_or(Stamp(0), |(_, top)| top.stamp));
+        let timing = Timing::of(held, self.now_ms(task.node));
         (task.plain.is_blind, task.answers) = (true, vec![Answer::default()]);
-        self.write(task, Change { covers, leaves: vec![leaf], counts: Vec::new(), above });
+        self.write(task, Change { covers, leaves: vec![leaf], counts: Vec::new(), above, timing });
     }
 
-    fn write(&mut self, task: &mut Task, Change { covers, leaves, counts, above }: Change) {
+    fn write(&mut self, task: &mut Task, Change { covers, leaves, counts, above, timing }: Change) {
         if self.reclaim.refuses(task.generation) || !self.serves(task.node) {
             return self.fail(task);
         }
         self.calls[task.calls[0]].writes += 1;
         let is_fallback = !self.network.cut.is_empty() && self.one_in(5);
         let (now_ms, fallback) = (self.now_ms(task.node), Minter::new(self.random()));
+        let is_timed = !self.family.keeps_siblings && !self.weak(Weakness::NoTimeline);
         let node = &mut self.nodes[task.node];
         let stamp = node.clock.now(now_ms).max(above.next());
         let siblings: Vec<Sibling> = leaves.into_iter().map(|leaf| leaf.sibling(stamp)).collect();
@@ -133,7 +136,9 @@ impl World<'_> {
             false => (&node.minter, Some(node.record.clone())),
         };
         let minted = minter.mint_exactly(record, (&covers, &[]), siblings, &counts);
-        let Minted { record, delta, .. } = minted.expect("the context was read");
+        let minted = minted.expect("the context was read");
+        let Minted { record, delta, .. } =
+            if is_timed { minted.timed(timing, stamp) } else { minted };
         self.spreading.push(delta.context().clone());
         if is_fallback {
             self.note(task.node, "fallback write");

@@ -168,7 +168,8 @@ impl World<'_> {
         let window_ms =
             if self.weak(Weakness::RankWithoutWindow) { u64::MAX } else { WINDOW_MAX_MS };
         let keeps_siblings = self.family.keeps_siblings;
-        let terms = Terms { incarnation: 0, keeps_siblings, now_ms, window_ms };
+        let timed = !keeps_siblings && !self.weak(Weakness::NoTimeline);
+        let terms = Terms { incarnation: 0, keeps_siblings, now_ms, window_ms, timed };
         let mut promised = promised.to_vec();
         if self.weak(Weakness::IgnoreOpenProposal) {
             promised

@@ -2,10 +2,10 @@
 //!
 //! All nodes share one generation; `model_reclaim` shows how they come by it. All owners confirm what is to go, and do so again
 //! in each of three generations. Then each removes it at a time of its own, or never.
-//!
-//! An expired record goes through this twice: first it is stripped to a plain tombstone, then that is erased.
 
 use kvasir_core::atomic::WINDOW_MAX_MS;
+use kvasir_core::reclaim::is_dead;
+use kvasir_core::ring::Mode;
 use kvasir_core::version::{Dot, Record, SiblingSet};
 
 use super::rules::Weakness;
@@ -95,12 +95,12 @@ impl World<'_> {
             return None;
         }
         let set = &owners().next()?.disk.record.set;
-        let is_closed = !set.has_open_proposal() || self.weak(Weakness::EraseOpenProposal);
-        let is_dead = match self.family.keeps_siblings {
-            true => set.view(slowest_ms).groups.is_empty(),
-            false => set.latest(slowest_ms).is_none(),
+        let mode = if self.family.keeps_siblings { Mode::Siblings } else { Mode::Redis };
+        let judged = match self.weak(Weakness::EraseOpenProposal) {
+            true => &set.clone().with_register(None),
+            false => set,
         };
-        if is_dead && is_closed && !set.is_empty() {
+        if is_dead(judged, mode, slowest_ms) {
             let agree = owners().all(|node| node.disk.record.set == *set);
             return agree.then(|| Garbage::Set(set.clone()));
         }
@@ -114,14 +114,9 @@ impl World<'_> {
 
     fn remove(&mut self, node: usize, garbage: &Garbage) {
         let ignores_proposal = self.weak(Weakness::FoldOpenProposal);
-        let strips = !self.family.keeps_siblings && !self.weak(Weakness::EraseExpiredValues);
         let replica = &mut self.nodes[node];
         let mut record = replica.record.clone();
         match garbage {
-            Garbage::Set(set) if record.set == *set && strips && set.needs_stripping() => {
-                replica.put(Record { set: set.stripped(), ..record });
-                self.note(node, "stripped");
-            }
             Garbage::Set(set) if record.set == *set => {
                 replica.put(Record::default());
                 self.note(node, "erased");

@@ -66,9 +66,9 @@ fn moves_and_lost_disks_must_keep_what_was_chosen() {
 
 #[test]
 fn reclaim_must_spare_proposals_and_receipts() {
-    refuted(EraseOpenProposal, &ABANDONED, 13337);
+    refuted(EraseOpenProposal, &ABANDONED, 35979);
     refuted(FoldOpenProposal, &MEMBERS, 27);
-    refuted(EraseExpiredValues, &TYPES, 3459);
+    refuted(NoTimeline, &TYPES, 121634);
     refuted(RetryInFreshGeneration, &RECLAIM, 58);
 }
 

@@ -57,8 +57,8 @@ pub enum Weakness {
     EraseOpenProposal,
     /// Reclaim folds rows of such a record.
     FoldOpenProposal,
-    /// Reclaim erases expired values that no tombstone has replaced.
-    EraseExpiredValues,
+    /// Writes carry no timeline, so an expired record that one owner has not erased affects them.
+    NoTimeline,
     /// Each attempt takes the current generation.
     RetryInFreshGeneration,
     /// An atomic write takes its timestamp from the clock.

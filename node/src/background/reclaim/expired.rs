@@ -1,4 +1,4 @@
-//! Frees expired values on this node while reclaim is blocked (`kvasir_core::version::expiry`).
+//! Frees expired values on this node while reclaim is blocked (`kvasir_core::version::freeing`).
 //!
 //! Otherwise their whole records are erased minutes later, and freeing them first would only add writes, and differences
 //! between replicas for anti-entropy to find.
@@ -11,7 +11,7 @@ use kvasir_core::version::{Record, Summary, Visible};
 use kvasir_storage::Change;
 use tokio::time::{Instant, sleep};
 
-use super::backlog::ReclaimMetrics;
+use super::metrics::ReclaimMetrics;
 use crate::replica::{Replica, View, Views};
 
 /// Between two checks whether a pass is due.
@@ -53,7 +53,8 @@ impl Freer<'_> {
 
     fn is_blocked(&self, view: &View, generation_began: Instant) -> bool {
         view.formed.as_ref().is_some_and(|formed| {
-            generation_began.elapsed() >= self.generation * STALLED
+            view.is_upgrading
+                || generation_began.elapsed() >= self.generation * STALLED
                 || self.metrics.held_up_by().values().any(|hold| *hold == Hold::Copies)
                 // Each step of a move aborts the waiting batches.
                 || formed.ring.document().table.iter().any(|entry| entry.moving().is_some())

@@ -1,19 +1,18 @@
 //! Reclaim: erases deleted and expired keys of the partitions that this node leads. The rule is in `kvasir_core::reclaim`, and
 //! an owner's part in [`Holder`].
 //!
-//! One worker runs two loops. `scan` finds dead records and has all owners confirm them, in batches. These wait in the
-//! `backlog` for three generations, until `erase` has the owners erase them. Replicas that differ are made equal on the way,
-//! so reclaim does not depend on anti-entropy.
+//! `schedule` decides which partition has a `round` next, and `pace` how fast that reads. Replicas that differ are made equal
+//! on the way, so reclaim does not depend on anti-entropy.
 //!
-//! While a member is down, the generation cannot advance, so dead records are only counted, and `expired` frees their values.
+//! While a member is down, the generation cannot advance, so dead records are only measured, and `expired` frees their values.
 
-mod backlog;
-mod erase;
 mod expired;
+mod metrics;
 mod owners;
-mod scan;
+mod pace;
+mod round;
+mod schedule;
 
-use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,15 +20,16 @@ use std::time::Duration;
 use futures_util::future::join3;
 
 use crate::peer::Peers;
-use crate::planted::Planted;
 use crate::replica::{Holder, Replica, Views};
-use backlog::Backlog;
-pub use backlog::ReclaimMetrics;
-use erase::Eraser;
 use expired::Freer;
+pub use metrics::ReclaimMetrics;
 use owners::Owners;
-pub use scan::EmptyRound;
-use scan::Scanner;
+use pace::Pace;
+pub use round::EmptyRound;
+use round::Rounds;
+
+/// Generations from a batch's confirmation to its erasure, at most.
+const GENERATIONS_PER_ROUND: u32 = 4;
 
 /// The task and what it works with.
 pub struct Reclaiming {
@@ -47,12 +47,10 @@ pub struct Reclaiming {
     pub generation: Duration,
     /// Tombstones younger than this stay.
     pub min_age: Duration,
-    /// From the start of one pass to that of the next.
+    /// From the start of one round of a partition to that of the next.
     pub pause: Duration,
-    /// Bytes per second that a pass reads, beside what it reclaims; 0 disables reclaim.
+    /// Bytes per second that scans read while little is dead; 0 disables reclaim.
     pub rate: u64,
-    /// A bug planted by a test.
-    pub planted: Planted,
 }
 
 impl Reclaiming {
@@ -69,18 +67,16 @@ impl Reclaiming {
             min_age,
             pause,
             rate,
-            planted,
         } = self;
         if rate == 0 {
             return;
         }
-        let (owners, backlog) =
-            (&Owners { replica, holder, peers }, &RefCell::new(Backlog::new(metrics.clone())));
-        let (views, metrics) = (&*views, &*metrics);
-        let scanner =
-            Scanner { owners, views, backlog, metrics, empty_round, min_age, pause, rate };
-        let eraser = Eraser { owners, views, backlog, metrics, planted };
-        let freer = Freer { replica: &owners.replica, views, metrics, generation, pause, rate };
-        join3(scanner.run(), eraser.run(), freer.run()).await;
+        let (owners, pace) = (&Owners { replica, holder, peers }, &Pace::new(rate));
+        let (replica, views, metrics) = (&*owners.replica, &*views, &*metrics);
+        let rounds = Rounds { owners, views, metrics, pace, empty_round, min_age };
+        let freer = Freer { replica, views, metrics, generation, pause, rate };
+        let period = pause.max(generation * GENERATIONS_PER_ROUND);
+        let throttle = pace.throttle((replica, views, metrics), period);
+        join3(schedule::run(&rounds, pause), throttle, freer.run()).await;
     }
 }

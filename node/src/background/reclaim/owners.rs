@@ -1,16 +1,19 @@
-//! What the leader of a partition asks of its owners: confirm, then strip, or agree and erase.
+//! The owners of a partition as its leader sees them: who they are, and how it asks and repairs them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use kvasir_core::id::NodeId;
-use kvasir_core::reclaim::{Ask, Batch, Goes, Item, Report, Say, Why};
-use kvasir_core::ring::{Durability, Mode, Partition, SlotState};
-use kvasir_core::version::{Record, SiblingSet};
+use kvasir_core::reclaim::{
+    Batch, PROTOCOL, ReclaimRequest, ReclaimResponse, Report, SpentRows, Term,
+};
+use kvasir_core::ring::{Durability, Partition, SlotState};
+use kvasir_core::version::SiblingSet;
 use kvasir_storage::TableKey;
 use tokio::time::Instant;
 
@@ -18,19 +21,32 @@ use crate::peer::{Peers, Reply, Request, Route};
 use crate::replica::{Formed, Holder, Replica, View};
 
 /// Longest wait for one response.
-const ANSWER: Duration = Duration::from_secs(10);
-/// Keys of one batch whose replicas are made equal; the others have their turn in a later pass.
-const LEVELLED_MAX: usize = 64;
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Keys of one page whose replicas are made equal; the others have their turn in a later round.
+const REPAIRS_MAX: usize = 256;
+const REPAIRS_AT_ONCE: usize = 16;
+
+/// The partitions whose first owner that is up is this node, in order; none unless it serves data.
+pub(super) fn led(view: &View) -> Vec<Partition> {
+    let Some(formed) = view.formed.as_ref().filter(|_| view.retired.is_none()) else {
+        return Vec::new();
+    };
+    let leads = |partition: &Partition| {
+        let mut owners = formed.ring.owners(*partition).iter().map(|owner| owner.node);
+        owners.find(|owner| *owner == view.me || view.rank(*owner) < 2) == Some(view.me)
+    };
+    Partition::all(formed.ring.document().partition_bits).filter(leads).collect()
+}
 
 /// A partition of this node, under one view.
-pub(super) struct Place {
+pub(super) struct LedPartition {
     pub view: Arc<View>,
     pub formed: Arc<Formed>,
     route: Route,
     pub owners: Vec<NodeId>,
 }
 
-impl Place {
+impl LedPartition {
     /// None unless this node serves as an owner.
     pub fn of(view: Arc<View>, partition: Partition) -> Option<Self> {
         let formed = view.formed.clone().filter(|_| view.retired.is_none())?;
@@ -40,13 +56,15 @@ impl Place {
         owners.contains(&view.me).then_some(Self { view, formed, route, owners })
     }
 
-    /// Whether a batch could be confirmed and erased: the partition is not moving, and no member is down.
+    /// Whether a batch could be confirmed and erased: the partition is not moving, and no member is down or runs 0.7.
     pub fn is_settled(&self) -> bool {
         let document = self.formed.ring.document();
         let stable = document.entry(self.route.partition).is_some_and(|entry| {
             entry.slots.values().flatten().all(|slot| slot.state == SlotState::Stable)
         });
-        stable && document.members.keys().all(|node| self.view.rank(*node) < 2)
+        stable
+            && !self.view.is_upgrading
+            && document.members.keys().all(|node| self.view.rank(*node) < 2)
     }
 
     /// Whether all owners are reachable, and are known to have reached a generation.
@@ -76,26 +94,14 @@ impl Place {
             .collect()
     }
 
-    /// Whether a dead record has to become a plain tombstone before it is erased.
-    pub fn needs_stripping(&self, key: &TableKey, record: &Bytes) -> bool {
-        self.formed.ring.document().settings(key.bucket()).mode == Mode::Redis
-            && Record::decode_shared(record).is_ok_and(|record| record.set.needs_stripping())
+    pub fn partition(&self) -> Partition {
+        self.route.partition
     }
 
-    /// The ring hash of an item's key.
-    pub fn hash(&self, item: &Item) -> u64 {
-        self.formed.ring.locate(&item.bucket, &item.key).0
+    /// The ring hash of a key.
+    pub fn hash(&self, rows: &SpentRows) -> u64 {
+        self.formed.ring.locate(&rows.bucket, &rows.key).0
     }
-}
-
-/// The result of asking the owners to erase a batch.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Erased {
-    Done,
-    /// An owner is not ready, or did not respond.
-    NotYet,
-    /// The confirmations are no longer valid.
-    Void,
 }
 
 /// The owners of any partition, this node included.
@@ -106,90 +112,48 @@ pub(super) struct Owners {
 }
 
 impl Owners {
-    /// Has all owners agree, then all erase.
-    pub async fn erase(&self, place: &Place, mut batch: Batch, from: u64) -> Erased {
-        for &owner in &place.owners {
-            let Some(term) = batch.term(owner) else { return Erased::Void };
-            let (document, items) = (batch.document(), batch.items().to_vec());
-            match self.ask(place, owner, Ask::Agree { document, term, from, items }).await {
-                Some(Say::Agreed { agrees }) => drop(batch.keep(&agrees)),
-                Some(Say::No(Why::Early)) | None => return Erased::NotYet,
-                Some(_) => return Erased::Void,
-            }
-        }
-        let ask = || Ask::Erase { items: batch.items().to_vec() };
-        // An owner that does not respond keeps its tombstones; they are found again.
-        join_all(place.owners.iter().map(|owner| self.ask(place, *owner, ask()))).await;
-        Erased::Done
+    /// Sends each owner of a batch the request for its term. None unless all take part.
+    pub async fn ask_all(
+        &self,
+        led: &LedPartition,
+        batch: &Batch,
+        request: impl Fn(Term) -> ReclaimRequest,
+    ) -> Option<Vec<ReclaimResponse>> {
+        let owners = batch.owners().iter();
+        let responses = owners.map(|(owner, state)| self.ask(led, *owner, request(state.term)));
+        join_all(responses).await.into_iter().collect()
     }
 
-    /// Has the records of a batch that is due stripped, if all owners still hold them: a longer TTL may have arrived from a
-    /// fallback replica since they were confirmed. Nothing is hidden meanwhile, so a write reads what it has to replace.
-    pub async fn strip(&self, place: &Place, mut batch: Batch) -> Erased {
-        let is_record = |item: &Item| matches!(item.goes, Goes::Set(_));
-        batch.keep(&Vec::from_iter(batch.items().iter().map(is_record)));
-        for &owner in &place.owners {
-            if batch.items().is_empty() {
-                return Erased::Done;
-            }
-            let ask = Ask::Confirm { document: batch.document(), items: batch.items().to_vec() };
-            match self.ask(place, owner, ask).await {
-                Some(Say::Confirmed { term, holds, .. }) if batch.term(owner) == Some(term) => {
-                    batch.keep(&holds);
-                }
-                None => return Erased::NotYet,
-                Some(_) => return Erased::Void,
+    /// Repairs the keys on which a page differed, as [`Batch::compare`] returns them.
+    pub async fn repair(&self, led: &LedPartition, batch: &Batch, differing: &[(u64, usize)]) {
+        for (index, owner) in batch.owners().keys().enumerate() {
+            let listed = differing.iter().take(REPAIRS_MAX).filter(|(_, page)| *page == index);
+            let hashes = Vec::from_iter(listed.map(|(hash, _)| *hash));
+            if !hashes.is_empty()
+                && let Some(ReclaimResponse::Keys(keys)) =
+                    self.ask(led, *owner, ReclaimRequest::Keys { hashes }).await
+            {
+                self.equalize_all(led, keys).await;
             }
         }
-        let ask = || Ask::Strip { items: batch.items().to_vec() };
-        // An owner that misses this gets the tombstones by repair.
-        join_all(place.owners.iter().map(|owner| self.ask(place, *owner, ask()))).await;
-        Erased::Done
     }
 
-    /// The tags under which the owners write now; none if one of them does not say.
-    pub async fn tags(&self, place: &Place) -> Option<BTreeSet<u64>> {
-        let mut tags = BTreeSet::new();
-        for owner in &place.owners {
-            let Some(Say::Tag(tag)) = self.ask(place, *owner, Ask::Tag).await else { return None };
-            tags.insert(tag);
-        }
-        Some(tags)
+    /// Repairs the first of these keys, each of which comes with its bucket.
+    pub async fn equalize_all(&self, led: &LedPartition, keys: Vec<(Bytes, Bytes)>) {
+        let equalize = |(bucket, key)| self.equalize(led, bucket, key);
+        stream::iter(keys).take(REPAIRS_MAX).for_each_concurrent(REPAIRS_AT_ONCE, equalize).await;
     }
 
-    /// Has all owners confirm; none if one of them does not take part.
-    pub async fn confirm(&self, place: &Place, items: Vec<Item>) -> Option<Batch> {
-        let document = place.epoch();
-        let mut batch = Batch::new(document, items);
-        let mut differ = Vec::new();
-        for owner in place.owners.clone() {
-            let ask = Ask::Confirm { document, items: batch.items().to_vec() };
-            match self.ask(place, owner, ask).await {
-                Some(Say::Confirmed { generation, term, holds }) => {
-                    differ.extend(batch.confirm(owner, (generation, term), &holds));
-                }
-                answer => {
-                    tracing::debug!(%owner, ?answer, "an owner did not confirm tombstones");
-                    return None;
-                }
-            }
-        }
-        for item in differ.into_iter().take(LEVELLED_MAX) {
-            self.level(place, &item).await;
-        }
-        Some(batch)
-    }
-
-    /// Brings all owners to the same set of a key. What fails is tried at a later pass.
-    async fn level(&self, place: &Place, item: &Item) {
-        let key = TableKey::new(place.hash(item), &item.bucket, &item.key);
+    /// Brings all owners to the same set of a key. What fails is tried in a later round.
+    async fn equalize(&self, led: &LedPartition, bucket: Bytes, name: Bytes) {
+        let key = TableKey::new(led.formed.ring.locate(&bucket, &name).0, &bucket, &name);
         // The view was taken before anything is read here.
-        let stamp = place.view.generation;
+        let stamp = led.view.generation;
         let (mut merged, mut found) = (SiblingSet::new(), Vec::new());
-        for owner in &place.owners {
-            let set = match *owner == place.view.me {
+        for owner in &led.owners {
+            let set = match *owner == led.view.me {
                 true => self.replica.read(&key).await.ok(),
-                false => self.read_there(place, *owner, item).await,
+                false => self.read_there(led, *owner, (&bucket, &name)).await,
             };
             let Some(set) = set else { return };
             merged.merge_in(&set);
@@ -199,25 +163,30 @@ impl Owners {
             merged.free_expired(self.replica.expiry_cutoff_ms());
         }
         for (owner, _) in found.into_iter().filter(|(_, set)| *set != merged) {
-            if owner == place.view.me {
+            if owner == led.view.me {
                 let stored =
                     self.replica.merge(&key, merged.clone(), stamp, Durability::Group).await;
                 drop(stored);
             } else {
                 let request = Request::Apply {
-                    bucket: item.bucket.clone(),
-                    key: item.key.clone(),
+                    bucket: bucket.clone(),
+                    key: name.clone(),
                     delta: merged.encode().into(),
                     durability: Durability::Group,
                 };
-                self.call(place, owner, request).await;
+                self.call(led, owner, request).await;
             }
         }
     }
 
-    async fn read_there(&self, place: &Place, owner: NodeId, item: &Item) -> Option<SiblingSet> {
-        let request = Request::Read { bucket: item.bucket.clone(), key: item.key.clone() };
-        match self.call(place, owner, request).await? {
+    async fn read_there(
+        &self,
+        led: &LedPartition,
+        owner: NodeId,
+        (bucket, key): (&Bytes, &Bytes),
+    ) -> Option<SiblingSet> {
+        let request = Request::Read { bucket: bucket.clone(), key: key.clone() };
+        match self.call(led, owner, request).await? {
             (Reply::Set(bytes), stamp) if self.replica.generation().takes(stamp) => {
                 SiblingSet::decode(&bytes).ok()
             }
@@ -225,24 +194,41 @@ impl Owners {
         }
     }
 
-    async fn ask(&self, place: &Place, owner: NodeId, ask: Ask) -> Option<Say> {
-        if owner == place.view.me {
-            return Some(self.holder.answer(&place.view, place.route.partition, ask).await);
-        }
-        let request = Request::Reclaim(postcard::to_allocvec(&ask).ok()?.into());
-        match self.call(place, owner, request).await? {
-            (Reply::Message(bytes), _) => postcard::from_bytes(&bytes).ok(),
-            (reply, _) => {
-                tracing::debug!(%owner, ?reply, "an owner did not respond to a reclaim request");
-                None
+    /// None if the owner does not take part.
+    pub async fn ask(
+        &self,
+        led: &LedPartition,
+        owner: NodeId,
+        request: ReclaimRequest,
+    ) -> Option<ReclaimResponse> {
+        let response = if owner == led.view.me {
+            self.holder.respond(&led.view, led.partition(), request).await
+        } else {
+            let body = postcard::to_extend(&request, vec![PROTOCOL]).ok()?;
+            match self.call(led, owner, Request::Reclaim(body.into())).await? {
+                (Reply::Message(bytes), _) => postcard::from_bytes(&bytes).ok()?,
+                (reply, _) => {
+                    tracing::debug!(%owner, ?reply, "an owner did not respond to a reclaim request");
+                    return None;
+                }
             }
+        };
+        if let ReclaimResponse::Rejected(reason) = response {
+            tracing::debug!(%owner, ?reason, "an owner rejected a reclaim request");
+            return None;
         }
+        Some(response)
     }
 
-    async fn call(&self, place: &Place, owner: NodeId, request: Request) -> Option<(Reply, u64)> {
-        let address = place.view.reachable(owner)?;
-        let head = (Some(place.route), place.view.generation);
-        let deadline = Instant::now() + ANSWER;
+    async fn call(
+        &self,
+        led: &LedPartition,
+        owner: NodeId,
+        request: Request,
+    ) -> Option<(Reply, u64)> {
+        let address = led.view.reachable(owner)?;
+        let head = (Some(led.route), led.view.generation);
+        let deadline = Instant::now() + TIMEOUT;
         let answer =
             self.peers.call_stamped(owner, address, head, &request, deadline).await.ok()?;
         Some((answer.reply, answer.generation))

@@ -124,8 +124,6 @@ pub struct Metrics {
     pub reclaim_void: u64,
     /// Expired keys whose values were freed while reclaim was blocked.
     pub reclaim_freed: u64,
-    /// Expired keys that became plain tombstones.
-    pub reclaim_stripped: u64,
     /// What this node holds of each bucket; nothing while it is counting.
     pub usage: kvasir_core::usage::PartitionUsage,
     /// Records of cleared buckets that are still to be erased.

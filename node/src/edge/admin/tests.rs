@@ -526,7 +526,6 @@ fn figures() -> Metrics {
             ..OperationMetrics::default()
         },
         reclaim_freed: 0,
-        reclaim_stripped: 0,
         usage: kvasir_core::usage::PartitionUsage {
             unnamed: Some(Default::default()),
             ..Default::default()

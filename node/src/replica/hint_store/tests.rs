@@ -44,6 +44,7 @@ fn order(value: &'static [u8]) -> Order {
         writes: Writes::One(payload, None),
         over: None,
         incarnation: 0,
+        timed: false,
     }
 }
 

@@ -1,7 +1,4 @@
 //! An expired value is never returned, and one whose TTL has not ended stays, with that TTL.
-//!
-//! An expired key is reused only while the cluster is healthy, and before reclaim gets to it. A
-//! write that cannot read the expired record may lose increments or bring expired data back.
 
 use std::time::Duration;
 
@@ -9,7 +6,7 @@ use tokio::time::sleep;
 
 use super::client::{Batch, Outcome};
 use super::faults::SKEW_MS;
-use super::snapshot::Fields;
+use super::reuse::{REUSES, reuse};
 use super::world::Phase;
 
 const EXPIRED: &str = "an expired value is not returned";
@@ -55,8 +52,9 @@ async fn write_with_ttl(phase: &Phase<'_>) {
             if found.answer().is_some_and(|value| !value.is_empty()) {
                 phase.history.broken(EXPIRED, &key, format!("{found:?}"));
             }
-            if phase.is_healthy() && phase.random(0..2) == 0 {
-                return reuse(phase, key).await;
+            if phase.random(0..2) == 0 {
+                let (host, commands) = (phase.host(), phase.pick(&REUSES));
+                return reuse(phase, EXPIRED, (host, &key), commands).await;
             }
             phase.claim(EXPIRED, &subject, move |found| !found.has(&key));
         }
@@ -64,18 +62,4 @@ async fn write_with_ttl(phase: &Phase<'_>) {
             move |found| found.expires(&key) == Some(DISTANT_MS)
         }),
     }
-}
-
-/// An expired key can be recreated with any type, and a new TTL never exposes the old value.
-async fn reuse(phase: &Phase<'_>, key: String) {
-    let (write, field, value) = phase.pick(&[
-        ("INCRBY # 5", "", "5"),
-        ("HSET # new 5", "new", "5"),
-        ("SADD # new", "new", ""),
-    ]);
-    let commands = [write.replace('#', &key), format!("PEXPIREAT {key} {DISTANT_MS}")];
-    phase.client.send(phase.host(), Batch::Pipeline, &commands).await;
-    phase.history.count("expired keys that were reused", true);
-    let expected = Fields::from([(field.to_string(), value.to_string())]);
-    phase.claim(EXPIRED, &key.clone(), move |found| found.fields(&key) == expected);
 }

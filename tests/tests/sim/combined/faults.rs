@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
+use hyper::Method;
 use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::sim::Conditions;
+use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
+use super::reuse;
 use super::world::{Phase, World};
-use crate::database::wait;
+use crate::database::{Database, wait};
 
 /// Long enough for gossip to declare a silent node down, so that fallback replicas are used.
 pub const DURATION: Duration = Duration::from_secs(15);
@@ -28,11 +31,19 @@ pub enum Fault {
     Freezes,
     /// Frames are lost, repeated and late, one link works in one direction, and clocks differ.
     BadNetwork,
+    /// A node joins, so partitions move, and clocks differ.
+    Moves,
 }
 
 impl Fault {
-    pub const ALL: [Self; 5] =
-        [Self::Partition, Self::Crash, Self::PowerLoss, Self::Freezes, Self::BadNetwork];
+    pub const ALL: [Self; 6] = [
+        Self::Partition,
+        Self::Crash,
+        Self::PowerLoss,
+        Self::Freezes,
+        Self::BadNetwork,
+        Self::Moves,
+    ];
 }
 
 /// Gives each link its own delay. None comes near a timeout, so the cluster stays healthy.
@@ -62,6 +73,7 @@ pub async fn inject(phase: &Phase<'_>, fault: Fault, watched: &str) {
         // The workload of renames calls `freeze`, since only it knows the moment.
         Fault::Freezes => return,
         Fault::BadNetwork => degrade_network(phase).await,
+        Fault::Moves => join(phase).await,
     }
     phase.history.count(&format!("{fault:?}"), true);
     sleep_until(end).await;
@@ -70,15 +82,17 @@ pub async fn inject(phase: &Phase<'_>, fault: Fault, watched: &str) {
     repair(phase).await;
 }
 
-async fn partition(world: &World, watched: &str) {
-    let cluster = world.cluster.lock().await;
+async fn partition(phase: &Phase<'_>, watched: &str) {
     let mut side = Vec::new();
-    for host in world.shuffled(0..world.hosts) {
-        let replica = cluster.replica(host, "redis-0", watched).await.expect("a running node");
-        side.extend((!replica.owner && side.len() < 2).then_some(host));
+    for host in phase.shuffled(0..phase.hosts) {
+        let replica = phase.cluster.lock().await.replica(host, "redis-0", watched).await;
+        side.extend((!replica.expect("a running node").owner && side.len() < 2).then_some(host));
     }
-    world.history.note(format!("-- nodes {side:?} are cut off"));
-    cluster.split(&side);
+    let split = async {
+        phase.history.note(format!("-- nodes {side:?} are cut off"));
+        phase.cluster.lock().await.split(&side);
+    };
+    reuse::across_partition(phase, (watched, side[0]), split).await;
 }
 
 async fn kill(world: &World, hosts: &[usize]) {
@@ -100,8 +114,31 @@ async fn degrade_network(world: &World) {
         late_permille: 10,
         late_ms: 8_000,
     });
+    skew_clocks(world, &cluster);
+}
+
+fn skew_clocks(world: &World, cluster: &Database) {
     for host in 0..world.hosts {
         cluster.clock_wrong_by(host, world.random(0..2 * SKEW_MS) as i64 - SKEW_MS as i64);
+    }
+}
+
+/// Returns when the last partition has moved.
+async fn join(world: &World) {
+    world.history.note(format!("-- node {} joins", world.hosts));
+    skew_clocks(world, &*world.cluster.lock().await);
+    let node = &world.node_ids[world.hosts];
+    let (join, began) = (json!({ "id": "join", "kind": "join", "node": node }), Instant::now());
+    loop {
+        let cluster = world.cluster.lock().await;
+        let answer = cluster.admin(0, Method::POST, "/v1/operations", Some(join.clone())).await;
+        let text = answer.expect("a response").text();
+        if text.contains(r#""state":"done""#) {
+            return;
+        }
+        assert!(began.elapsed().as_secs() < 120, "the join does not end: {text}");
+        drop(cluster);
+        wait(1).await;
     }
 }
 
@@ -116,7 +153,7 @@ pub async fn freeze<T>(world: &World, host: usize, meanwhile: impl Future<Output
     output
 }
 
-async fn repair(world: &World) {
+pub async fn repair(world: &World) {
     world.history.note("-- faults are repaired".to_string());
     let mut cluster = world.cluster.lock().await;
     cluster.heal();
@@ -132,7 +169,7 @@ async fn repair(world: &World) {
 /// The sum of a metric over the running nodes.
 async fn total(world: &World, metric: &str) -> u64 {
     let (cluster, mut total) = (world.cluster.lock().await, 0);
-    for host in (0..world.hosts).filter(|host| cluster.runs(*host)) {
+    for host in (0..=world.hosts).filter(|host| cluster.runs(*host)) {
         total += cluster.metric(host, metric).await as u64;
     }
     total

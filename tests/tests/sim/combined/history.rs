@@ -104,6 +104,10 @@ impl History {
         Vec::from_iter(shown.map(|event| self.line(event))).join("\n")
     }
 
+    pub fn broken_promises(&self) -> Vec<String> {
+        self.violations.borrow().keys().cloned().collect()
+    }
+
     /// Each broken promise, with the history of its first violation. None if all were kept.
     pub fn report(&self) -> Option<String> {
         let violations = self.violations.borrow();

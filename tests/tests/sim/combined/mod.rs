@@ -16,6 +16,7 @@ mod history;
 mod merging;
 mod ordering;
 mod renames;
+mod reuse;
 mod snapshot;
 mod watches;
 mod world;
@@ -26,6 +27,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
+use kvasir::planted::{Bug, Planted};
 use kvasir_tests::sim::run;
 use tokio::time::Instant;
 
@@ -54,6 +56,10 @@ const EXERCISED: &[&str] = &[
     "deleted keys that were reused",
     "expired keys",
     "expired keys that were reused",
+    reuse::ERASING,
+    reuse::ERASED,
+    reuse::INCREMENTS,
+    reuse::ENDED,
     "renames that won a race",
     "renames that lost a race",
     "renames of a busy key",
@@ -126,14 +132,17 @@ impl Workloads {
     }
 }
 
-async fn simulate(seed: u64) -> History {
-    let world = World::new(seed).await;
+async fn simulate(seed: u64, planted: Planted) -> History {
+    let world = World::new(seed, planted).await;
     let workloads = Workloads {
         merging: Merging::new(&world),
         clears: Clears::new(&world).await,
         backups: Backups::new().await,
     };
     let began = Instant::now();
+    for crashes in [false, true] {
+        reuse::during_erasure(&world, crashes).await;
+    }
     for fault in world.shuffled(Fault::ALL) {
         workloads.round(&world, fault).await;
     }
@@ -144,7 +153,7 @@ async fn simulate(seed: u64) -> History {
 fn check(seeds: Range<u64>) {
     let mut totals = BTreeMap::<String, u64>::new();
     for seed in seeds {
-        let history = run(simulate(seed));
+        let history = run(simulate(seed, Planted::default()));
         if let Some(report) = history.report() {
             panic!(
                 "seed {seed}:\n{report}\nreplay: KVASIR_FIRST_SEED={seed} KVASIR_SEEDS=1 \
@@ -181,8 +190,17 @@ fn more_seeds_keep_them_too() {
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
+fn each_fault_of_expiry_is_found_without_the_timeline() {
+    let broken = run(simulate(0, Planted::bug(Bug::NoTimeline))).broken_promises();
+    for promise in [reuse::ERASING, reuse::ERASED, reuse::INCREMENTS, reuse::ENDED] {
+        assert!(broken.iter().any(|one| one == promise), "`{promise}` is not among {broken:?}");
+    }
+}
+
+#[test]
+#[ignore = "long simulation: tests/run slow"]
 fn a_seed_replays_the_same_history() {
-    let [first, second] = [0, 0].map(|seed| run(simulate(seed)).lines());
+    let [first, second] = [0, 0].map(|seed| run(simulate(seed, Planted::default())).lines());
     assert_eq!(first.iter().zip(&second).find(|(first, second)| first != second), None);
     assert_eq!(first.len(), second.len());
 }

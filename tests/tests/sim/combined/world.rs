@@ -36,7 +36,10 @@ struct Claim {
 
 pub struct World {
     pub cluster: Mutex<Database>,
+    /// Those that clients use and that faults hit. One more joins the cluster during the run.
     pub hosts: usize,
+    /// By host.
+    pub node_ids: Vec<String>,
     pub history: History,
     /// False from the start of a faulty phase until the cluster has settled.
     pub is_healthy: Cell<bool>,
@@ -45,10 +48,15 @@ pub struct World {
 }
 
 impl World {
-    pub async fn new(seed: u64) -> Self {
+    pub async fn new(seed: u64, planted: Planted) -> Self {
         let hosts = 5 + seed as usize % 2;
-        let cluster = Database::new(seed, (hosts, hosts), SETTINGS, Planted::default()).await;
+        let cluster = Database::new(seed, (hosts + 1, hosts), SETTINGS, planted).await;
+        let mut node_ids = Vec::new();
+        for host in 0..=hosts {
+            node_ids.push(cluster.node_id(host).await.to_string());
+        }
         Self {
+            node_ids,
             cluster: Mutex::new(cluster),
             hosts,
             history: History::new(),

@@ -1,7 +1,7 @@
 //! What commands on a key leave to be written, and which of the entries that they read it replaces.
 
 use super::{Key, Whole, Wrote};
-use crate::version::{Context, Counter, Kind, Payload, Sibling, SiblingSet, Stamp};
+use crate::version::{Context, Counter, Kind, Payload, Sibling, SiblingSet, Stamp, Timing};
 
 /// What steps leave to be written.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,6 +14,7 @@ pub struct Change {
     pub counts: Vec<(Counter, u64)>,
     /// The highest stamp that was read: this write comes after it.
     pub above: Stamp,
+    pub timing: Timing,
 }
 
 /// One thing that is written.
@@ -41,10 +42,10 @@ impl Leaf {
 impl Key {
     /// What is to be written after the steps that were taken on `read`; none where they changed nothing.
     pub fn change(self, read: &SiblingSet) -> Option<Change> {
-        let Wrote { whole, life, counts, names } = &self.wrote;
+        let Wrote { whole, life, beside, names } = &self.wrote;
         let above = read.top().map_or(Stamp::default(), |(_, sibling)| sibling.stamp);
         let (covers, leaves) = match whole {
-            Whole::Nothing if !life && !counts && names.is_empty() => return None,
+            Whole::Nothing if !life && !beside && names.is_empty() => return None,
             Whole::Nothing => self.in_parts(read),
             _ => (self.all_of(read), self.as_a_whole(read, above)),
         };
@@ -53,7 +54,13 @@ impl Key {
             let counter = move |down| Counter { field: field.cloned(), down };
             cell.increments().map(move |(down, amount)| (counter(down), amount))
         });
-        Some(Change { covers, counts: counts.collect(), leaves, above })
+        let timing = match leaves.iter().find(|leaf| leaf.payload == Payload::Life) {
+            Some(ttl) => Timing::of_ttl_change(read, self.now_ms, ttl.ends_ms.is_some()),
+            None => Timing::of(read, self.now_ms),
+        };
+        let timing = if *whole == Whole::Emptied { timing.emptying(self.now_ms) } else { timing };
+        let above = above.max(timing.floor());
+        Some(Change { covers, counts: counts.collect(), leaves, above, timing })
     }
 
     /// Whether the increments that were read stay beside a new text ([`Self::add_to_text`]).
@@ -119,20 +126,24 @@ impl Key {
                 Payload::Life => lives,
                 payload => payload.part().is_some_and(|name| names.contains(name)),
             };
-            if !replaced && !sight.is_gone(sibling) {
+            if !replaced && !sight.is_gone(*dot, sibling) {
                 continue;
             }
             covers.insert(*dot);
-            let over = sight.over_ms.is_some();
-            if sibling.payload.is_text() || sibling.payload == Payload::Life && over {
-                let keeps_life = !sibling.payload.tells_life() && !over;
+            let is_expired_ttl =
+                sibling.payload == Payload::Life && sight.expiries.removes(*dot, sibling);
+            if sibling.payload.is_text() || is_expired_ttl {
+                let keeps_life =
+                    !sibling.payload.tells_life() && sight.expiries.newest_past().is_none();
                 newest = newest.max(Some((sibling.stamp, keeps_life)));
             }
         }
         for run in read.counts().runs() {
             let replaced = run.of.field.as_ref().is_some_and(|name| names.contains(name));
-            if replaced && !self.keeps(run.of) || sight.counts_nothing(run.of) {
-                covers.insert_run(run.first, run.last);
+            let stays = sight.counted(run).filter(|_| !replaced || self.keeps(run.of));
+            let last = stays.map_or(run.last, |stays| stays.first.count - 1);
+            if last >= run.first.count {
+                covers.insert_run(run.first, last);
             }
         }
         // An older text that nobody had read must not come back.

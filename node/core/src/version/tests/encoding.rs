@@ -178,8 +178,8 @@ fn refusals_say_what_is_wrong() {
         unknown.to_string(),
         "stored record has version 7, but this node supports only version 1"
     );
-    let unknown = edited(2, 5).unwrap_err();
-    assert_eq!(unknown, CodecError::UnknownVersion { what: "set", found: 5, known: 4 });
+    let unknown = edited(2, 6).unwrap_err();
+    assert_eq!(unknown, CodecError::UnknownVersion { what: "set", found: 6, known: 5 });
     let unneeded = "a record uses a newer format version than it needs";
     assert_eq!(edited(2, 2), Err(CodecError::NotCanonical(unneeded)));
     assert_eq!(edited(1, 2), Err(CodecError::NotCanonical("a record has unknown flags")));

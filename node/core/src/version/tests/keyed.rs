@@ -85,7 +85,7 @@ impl Copies {
             siblings,
             &change.counts,
         );
-        let minted = minted.unwrap();
+        let minted = minted.unwrap().timed(change.timing, stamp);
         let bytes = minted.record.encode();
         assert_eq!(Record::decode(&bytes).as_ref(), Ok(&minted.record));
         (self.sets[at], self.counting[at]) = (minted.record.set, minted.record.counting);
@@ -204,7 +204,7 @@ fn a_key_ends_with_its_life_and_is_then_erased_like_a_deleted_one() {
     run(&mut copies, 0, T, &[step(What::Set("a".into(), Until::Ever), Only::Always)]);
     run(&mut copies, 1, T, &[step(What::Live(Until::Time(T + 5)), Only::Present)]);
     let all = copies.settled();
-    assert_eq!(all.encode()[0], 2, "other versions of Kvasir refuse what they do not know");
+    assert_eq!(all.encode()[0], 5, "other versions of Kvasir refuse what they do not know");
     assert!(!all.shows_nothing(T + 4) && all.shows_nothing(T + 5));
     assert_eq!(Key::of(&all, T + 5).value(), None);
 }

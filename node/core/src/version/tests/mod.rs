@@ -12,6 +12,7 @@ mod parts;
 mod parts_histories;
 mod registers;
 mod showing;
+mod timelines;
 
 use std::collections::BTreeMap;
 
@@ -88,8 +89,17 @@ fn part_of(dot: Dot) -> Result<Sibling, Counter> {
     })
 }
 
-/// Any set of a `redis` bucket over a small universe, with runs on several lanes.
+/// Any set of a `redis` bucket over a small universe, with runs on several lanes, and half of them with a timeline.
 fn any_parts() -> impl Strategy<Value = SiblingSet> {
+    (any_untimed_parts(), prop::option::of(timelines::any_timeline())).prop_map(
+        |(mut set, timeline)| {
+            set.add_timeline(&timeline.unwrap_or_default());
+            set
+        },
+    )
+}
+
+fn any_untimed_parts() -> impl Strategy<Value = SiblingSet> {
     let dot = (0..2u64, 0..4u16, 1..=8u64);
     let dot = dot.prop_map(|(number, lane, count)| actor(number).on_lane(lane).dot(count));
     prop::collection::vec((dot, any::<bool>()), 0..30).prop_map(|dots| {

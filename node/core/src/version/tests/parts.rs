@@ -71,10 +71,10 @@ proptest! {
         let mut changed = key.clone();
         let told = changed.take(&step(what, Only::Always));
         prop_assert_eq!(told.wrong.is_some(), key.kind() == Some(Kind::Text));
-        let Some(Change { covers, leaves, above, .. }) = changed.clone().change(&set) else { return Ok(()) };
+        let Some(Change { covers, leaves, above, timing, .. }) = changed.clone().change(&set) else { return Ok(()) };
         let siblings = leaves.into_iter().map(|leaf| leaf.sibling(above.next()));
         let minted = Minter::new(7).mint_exactly(Some(Record::merged(set)), (&covers, &[]), siblings, &[]);
-        let after = Key::of(&minted.unwrap().record.set, now);
+        let after = Key::of(&minted.unwrap().timed(timing, above.next()).record.set, now);
         let names = |key: &Key| key.parts().map(|(name, value)| (name.clone(), value)).collect::<Vec<_>>();
         prop_assert!(names(&after).iter().any(|(name, _)| name == shown));
         prop_assert_eq!(names(&after), names(&changed));

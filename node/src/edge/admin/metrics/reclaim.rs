@@ -16,16 +16,20 @@ impl Page {
             ("waiting", "Keys confirmed by all owners and awaiting reclaim.", reclaim.waiting),
             (
                 "backlog_keys",
-                "Deleted and expired keys past reclaim.min_age in the partitions that this node leads.",
+                "Deleted and expired keys that are not erased yet, in the partitions that this node leads.",
                 reclaim.backlog,
             ),
-            ("backlog_bytes", "Size of the keys in the reclaim backlog.", reclaim.backlog_bytes),
+            (
+                "backlog_bytes",
+                "Estimated size of the keys in the reclaim backlog.",
+                reclaim.backlog_bytes,
+            ),
         ] {
             self.gauge(&format!("reclaim_{name}"), help, value as f64);
         }
         self.counter("reclaim_erased_total", "Tombstones erased on this node.", reclaim.erased);
-        let help = "Expired Redis keys turned into plain tombstones on this node.";
-        self.counter("reclaim_stripped_total", help, figures.reclaim_stripped);
+        let help = "How long each write through this node waits because reclaim is falling behind.";
+        self.gauge("reclaim_write_delay_seconds", help, reclaim.write_delay_ms as f64 / 1_000.0);
         let help = "Expired keys whose values this node freed while reclaim was blocked.";
         self.counter("reclaim_freed_total", help, figures.reclaim_freed);
         let help = "Entries of retired writers pruned from causal contexts on this node.";

@@ -132,12 +132,14 @@ fn reclaim(shared: &Shared, control: &Control) -> ReclaimLoad {
         held.entry(*node).or_insert(Hold::Generation);
     }
     let held_up = |(node, why): (NodeId, Hold)| HeldUp { node, why: why.word().to_owned() };
+    let backlog = shared.reclaim.backlog(&shared.views.load(), &shared.replica);
     ReclaimLoad {
         generation: shared.replica.generation().now(),
-        tombstones: shared.reclaim.seen.load(Relaxed),
+        tombstones: backlog.scanned,
         waiting: shared.reclaim.waiting.load(Relaxed),
-        backlog: shared.reclaim.backlog.load(Relaxed),
-        backlog_bytes: shared.reclaim.backlog_bytes.load(Relaxed),
+        backlog: backlog.keys,
+        backlog_bytes: backlog.bytes,
+        write_delay_ms: shared.replica.write_delay().as_millis() as u64,
         erased: shared.holder.erased.load(Relaxed),
         folded_rows: shared.holder.folded.load(Relaxed),
         held_up_by: held.into_iter().map(held_up).collect(),
@@ -217,7 +219,6 @@ pub fn figures(shared: &Shared, control: &Control) -> Metrics {
         reclaim: reclaim(shared, control),
         reclaim_void: shared.reclaim.void.load(Relaxed),
         reclaim_freed: shared.reclaim.freed.load(Relaxed),
-        reclaim_stripped: shared.holder.stripped.load(Relaxed),
         usage: shared.replica.total_usage(&shared.views.load()).unwrap_or_default(),
         cleared_records: shared.replica.cleared_records(),
         coordination: shared.coordination.clone(),

@@ -1,0 +1,208 @@
+//! The times that [expiry](super::expiry) needs and that siblings do not carry: when increments were
+//! written, what the writer of a TTL had seen, and when the key last expired.
+//!
+//! A timeline belongs to a set of a `redis` bucket. Every field merges by maximum, so a set with a
+//! timeline is still a CRDT. Such a set is stored in layout 5, which surrounds [layout 3](super::table):
+//!
+//! ```text
+//! set     = version(1) expired [stamp(8, big-endian)] atomic-from  rows siblings counts  lanes ttls
+//! lanes   = count (actor written expired)*               by rising actor
+//! ttls    = count (actor count since seen)*              by rising dot; since: 0 if unknown, else 1 + the time
+//! seen    = count (actor count)*                         by rising actor
+//! actor   = index [tag(8, big-endian) serial]            in full if the index is the number of rows
+//! ```
+//! `expired` is 0 and has no stamp if the key never expired. Times are Unix milliseconds.
+
+use super::codec::{CodecError, Reader, put_actor, put_number};
+use super::dot::{Actor, Dot};
+use super::hybrid_clock::Stamp;
+use super::sorted::SortedMap;
+
+/// Version of the layout above.
+pub const TIMELINE_VERSION: u8 = 5;
+
+/// The highest count of each actor.
+pub(super) type VersionVector = SortedMap<Actor, u64>;
+
+/// See the module.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
+pub struct Timeline {
+    /// The last expiry that a write has seen. The write replaced the TTL, but older entries may
+    /// still arrive from the other side of a partition.
+    pub(super) last_expiry: Option<PastExpiry>,
+    /// The last expiry that an atomic operation has seen. The atomic writes in the set came after
+    /// it, even if their timestamps lag.
+    pub(super) atomic_from_ms: u64,
+    pub(super) lanes: SortedMap<Actor, LaneTimes>,
+    /// By the dot of a TTL setting, until that is superseded.
+    pub(super) ttls: SortedMap<Dot, TtlDetails>,
+}
+
+/// An expiry whose TTL setting was replaced. Of two, the one that was set later counts: it has either
+/// cancelled the other, or removes more.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub(super) struct PastExpiry {
+    /// Only a TTL setting after this timestamp can cancel it.
+    pub stamp: Stamp,
+    /// Never 0.
+    pub at_ms: u64,
+}
+
+/// About the increments of one actor on one counter.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
+pub(super) struct LaneTimes {
+    /// The time of the latest; 0 if all were written without a timeline.
+    pub written_ms: u64,
+    /// Those up to this count have expired. Each later increment repeats this, or it would make
+    /// them look new on a replica that missed their removal.
+    pub expired_count: u64,
+}
+
+/// About one TTL setting.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
+pub(super) struct TtlDetails {
+    /// The time of the first in a series of TTL changes, each of which replaced the one before.
+    /// For a tombstone that took an older timestamp, the time of its write.
+    pub since_ms: Option<u64>,
+    /// Writes that expire with it whatever their timestamps: those that its writer had seen, and
+    /// those that were knowingly made under it.
+    pub seen: VersionVector,
+}
+
+impl LaneTimes {
+    pub fn join(&mut self, other: &Self) {
+        self.written_ms = self.written_ms.max(other.written_ms);
+        self.expired_count = self.expired_count.max(other.expired_count);
+    }
+}
+
+impl TtlDetails {
+    fn join(&mut self, other: &Self) {
+        self.since_ms = self.since_ms.max(other.since_ms);
+        self.seen.join(&other.seen, |own, other| *own = *other.max(own));
+    }
+}
+
+impl Timeline {
+    pub(super) const EMPTY: &'static Self = &Self {
+        last_expiry: None,
+        atomic_from_ms: 0,
+        lanes: SortedMap::new(),
+        ttls: SortedMap::new(),
+    };
+
+    /// Whether it says nothing, so that its set needs no layout 5.
+    pub fn is_empty(&self) -> bool {
+        self == Self::EMPTY
+    }
+
+    /// The time of a sibling for the purposes of expiry.
+    pub(super) fn time_ms(&self, dot: Dot, stamp: Stamp) -> u64 {
+        stamp.millis().max(if dot.actor.is_atomic() { self.atomic_from_ms } else { 0 })
+    }
+
+    /// The latest time that it names; 0 if none.
+    pub fn latest_ms(&self) -> u64 {
+        let expired_ms = self.last_expiry.map_or(0, |expiry| expiry.at_ms);
+        self.lanes.values().map(|lane| lane.written_ms).fold(expired_ms, u64::max)
+    }
+
+    pub(super) fn lane(&self, actor: Actor) -> LaneTimes {
+        self.lanes.get(&actor).copied().unwrap_or_default()
+    }
+
+    pub(super) fn join(&mut self, other: &Self) {
+        self.last_expiry = self.last_expiry.max(other.last_expiry);
+        self.atomic_from_ms = self.atomic_from_ms.max(other.atomic_from_ms);
+        self.lanes.join(&other.lanes, LaneTimes::join);
+        self.ttls.join(&other.ttls, TtlDetails::join);
+    }
+
+    /// Drops what it says about an actor whose writes were all superseded.
+    pub(super) fn forget(&mut self, actor: Actor) {
+        self.lanes.retain(|other| *other != actor);
+        self.ttls.values_mut().for_each(|ttl| ttl.seen.retain(|other| *other != actor));
+    }
+
+    /// Appends the fields that precede the table.
+    pub(super) fn put_head(&self, out: &mut Vec<u8>) {
+        put_number(out, self.last_expiry.map_or(0, |expiry| expiry.at_ms));
+        if let Some(expiry) = self.last_expiry {
+            out.extend_from_slice(&expiry.stamp.0.to_be_bytes());
+        }
+        put_number(out, self.atomic_from_ms);
+    }
+
+    /// Appends the fields that follow the table, which has these actors.
+    pub(super) fn put_tail(&self, out: &mut Vec<u8>, actors: &[Actor]) {
+        let put_entry = |out: &mut Vec<u8>, actor: &Actor, number: u64| {
+            let index = actors.binary_search(actor).ok();
+            put_number(out, index.unwrap_or(actors.len()) as u64);
+            if index.is_none() {
+                put_actor(out, actor);
+            }
+            put_number(out, number);
+        };
+        put_number(out, self.lanes.len() as u64);
+        for (actor, lane) in &self.lanes {
+            put_entry(out, actor, lane.written_ms);
+            put_number(out, lane.expired_count);
+        }
+        put_number(out, self.ttls.len() as u64);
+        for (dot, ttl) in &self.ttls {
+            put_entry(out, &dot.actor, dot.count);
+            put_number(out, ttl.since_ms.map_or(0, |ms| ms + 1));
+            put_number(out, ttl.seen.len() as u64);
+            ttl.seen.iter().for_each(|(actor, count)| put_entry(out, actor, *count));
+        }
+    }
+
+    pub(super) fn read_head(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
+        let last_expiry = match reader.number("an expiry")? {
+            0 => None,
+            at_ms => Some(PastExpiry { at_ms, stamp: Stamp(reader.fixed("a stamp")?) }),
+        };
+        Ok(Self { last_expiry, atomic_from_ms: reader.number("an expiry")?, ..Self::default() })
+    }
+
+    pub(super) fn read_tail(
+        &mut self,
+        reader: &mut Reader<'_>,
+        actors: &[Actor],
+    ) -> Result<(), CodecError> {
+        self.lanes = read_map(reader, |reader| {
+            let (actor, written_ms) = read_entry(reader, actors)?;
+            Ok((actor, LaneTimes { written_ms, expired_count: reader.number("a count")? }))
+        })?;
+        self.ttls = read_map(reader, |reader| {
+            let (actor, count) = read_entry(reader, actors)?;
+            let since_ms = reader.number("a time")?.checked_sub(1);
+            let seen = read_map(reader, |reader| read_entry(reader, actors))?;
+            Ok((actor.dot(count), TtlDetails { since_ms, seen }))
+        })?;
+        Ok(())
+    }
+}
+
+fn read_map<K: Ord, V>(
+    reader: &mut Reader<'_>,
+    entry: impl Fn(&mut Reader<'_>) -> Result<(K, V), CodecError>,
+) -> Result<SortedMap<K, V>, CodecError> {
+    let entries = (0..reader.count("a timeline", 2)?).map(|_| entry(reader));
+    let entries: Vec<(K, V)> = entries.collect::<Result<_, _>>()?;
+    match entries.is_sorted_by(|a, b| a.0 < b.0) {
+        true => Ok(entries.into()),
+        false => Err(CodecError::NotCanonical("a timeline is not in order")),
+    }
+}
+
+/// An actor and a number.
+fn read_entry(reader: &mut Reader<'_>, actors: &[Actor]) -> Result<(Actor, u64), CodecError> {
+    let index = usize::try_from(reader.number("an actor index")?).unwrap_or(usize::MAX);
+    let actor = match index == actors.len() {
+        true => Some(reader.actor()?).filter(|actor| actors.binary_search(actor).is_err()),
+        false => actors.get(index).copied(),
+    };
+    let actor = actor.ok_or(CodecError::NotCanonical("an actor of a timeline is invalid"))?;
+    Ok((actor, reader.number("a timeline")?))
+}
