@@ -4,25 +4,30 @@ Three nodes with one worker each get SETs of incompressible values at a fixed ra
 times are shortened to seconds. If it keeps up, all columns level off. Then one node is killed: nothing is erased, but
 expired values should be freed. Last the load stops and the node returns, and the disk should empty.
 
-Every 10 ms one node is sent a pipeline. Latency counts from when a pipeline was due, so a stall delays all behind it.
+Every 10 ms one node is sent a pipeline. Latency counts from when a pipeline was due, so a stall delays all behind it. With
+`--rate 0`, each connection sends its next pipeline as soon as it has the replies, which gives the highest rate that the
+cluster accepts. `--ttl 0` gives the same for keys that never expire.
 """
 
 import argparse
 import asyncio
+import itertools
 import os
 import re
 import signal
 import statistics
 import sys
 import time
+import urllib.error
 import urllib.request
 
-from redis import BASE_PORT, kvasir
+from redis import BASE_PORT, http_json, kvasir
 
-NODES, CONNECTIONS, TICK = 3, 48, 0.01
+NODES, CONNECTIONS, TICK, PIPELINE = 3, 48, 0.01, 50
 # Port offsets of `kvasir dev`.
 ADMIN, REDIS = 200, 300
 SHORT_WAITS = ["reclaim.generation=5s", "reclaim.min_age=10s", "reclaim.pause=10s", "storage.flush_age=30s"]
+SHORT_WAITS += ["repair.scrub_interval=5m"]
 COLUMNS = ["Seconds", "SETs/s", "Erased/s", "Freed/s", "Backlog", "SSTables, MB", "Memory, MB", "CPU, cores", "p99, ms"]
 MB = 1_000_000
 
@@ -32,30 +37,34 @@ class Load:
 
     def __init__(self, args):
         self.args, self.began, self.latencies = args, time.monotonic(), []
-        self.per_tick = max(round(args.rate * TICK), 1)
+        self.per_tick = max(round(args.rate * TICK), 1) if args.rate else PIPELINE
 
     async def connection(self, number):
         args = self.args
         node, writer = None, None
-        for tick in range(number, round((args.minutes + args.down) * 60 / TICK), CONNECTIONS):
+        for tick in itertools.count(number, CONNECTIONS):
+            due = self.began + tick * TICK if args.rate else time.monotonic()
+            if due - self.began >= (args.minutes + args.down) * 60:
+                break
             # Clients leave the last node shortly before it is killed.
-            wanted = number % (NODES - 1 if args.down and tick * TICK > args.minutes * 60 - 5 else NODES)
+            wanted = number % (NODES - 1 if args.down and due - self.began > args.minutes * 60 - 5 else NODES)
             if wanted != node:
                 if writer:
                     writer.close()
                 node, (reader, writer) = wanted, await asyncio.open_connection("127.0.0.1", BASE_PORT + REDIS + wanted)
-            due = self.began + tick * TICK
             await asyncio.sleep(due - time.monotonic())
             writer.write(b"".join(self.command(f"session:{tick}:{key}") for key in range(self.per_tick)))
-            for _ in range(self.per_tick):
-                if (reply := await asyncio.wait_for(reader.readline(), 60)) != b"+OK\r\n":
-                    raise RuntimeError(f"a SET returned {reply}")
+            expected = b"+OK\r\n" * self.per_tick
+            if (replies := await asyncio.wait_for(reader.readexactly(len(expected)), 60)) != expected:
+                raise RuntimeError(f"a SET returned {replies[replies.find(b'-') :]}")
             self.latencies.append(time.monotonic() - due)
         writer.close()
 
     def command(self, key):
-        words = b"SET", key.encode(), os.urandom(self.args.value_bytes), b"EX", b"%d" % self.args.ttl
-        return b"*5\r\n" + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
+        words = b"SET", key.encode(), os.urandom(self.args.value_bytes)
+        if self.args.ttl:
+            words += b"EX", b"%d" % self.args.ttl
+        return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
 
 
 def metrics():
@@ -108,16 +117,41 @@ async def outage(server, args):
             server.console(f"{command} {NODES - 1}")
 
 
+def until_ready():
+    """`kvasir dev` answers on its first node before all serve."""
+    deadline = time.monotonic() + 30
+    for node in range(NODES):
+        while True:
+            try:
+                with urllib.request.urlopen(f"http://127.0.0.1:{BASE_PORT + ADMIN + node}/readyz", timeout=10):
+                    break
+            except urllib.error.HTTPError:
+                if time.monotonic() > deadline:
+                    raise
+                time.sleep(0.1)
+
+
+def check(args):
+    """The scrub has compared the Merkle trees with the data all along. Once all is erased, the counts must be zero."""
+    checked, wrong = (sum(metrics()[f"kvasir_repair_tree_{name}_total"]) for name in ("checked_chunks", "wrong_leaves"))
+    usage = http_json("GET", BASE_PORT, "/v1/usage")["buckets"].get("redis-0", {})
+    print(f"\nMerkle trees: {checked:,.0f} chunks checked, {wrong:,.0f} wrong leaves. Counted: {usage or 'no records'}")
+    if wrong or (args.ttl and args.drain > args.ttl and usage.get("keys")):
+        raise RuntimeError("a Merkle tree or a count differs from the data")
+
+
 async def run(server, args):
+    until_ready()
     load, seconds = Load(args), (args.minutes + args.down) * 60 + args.drain
     await asyncio.gather(report(load, seconds), outage(server, args), *map(load.connection, range(CONNECTIONS)))
+    check(args)
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--kvasir", metavar="FILE", required=True, help="the binary; tests/run defaults to a release build")
-    parser.add_argument("--rate", type=int, default=5_000, help="new keys per second (default: 5000)")
-    parser.add_argument("--ttl", type=int, default=60, help="in seconds (default: 60)")
+    parser.add_argument("--rate", type=int, default=5_000, help="new keys per second, 0 for no limit (default: 5000)")
+    parser.add_argument("--ttl", type=int, default=60, help="in seconds, 0 for none (default: 60)")
     parser.add_argument("--value-bytes", type=int, default=500, help="(default: 500)")
     parser.add_argument("--minutes", type=float, default=20, help="of load (default: 20)")
     parser.add_argument("--down", type=float, default=5, help="further minutes of load with a node down (default: 5)")
@@ -125,8 +159,8 @@ def main():
     parser.add_argument("--period", type=int, default=60, help="seconds per row (default: 60)")
     parser.add_argument("--set", action="append", default=[], metavar="SECTION.KEY=VALUE", help="a setting for all nodes")
     args = parser.parse_args()
-    if min(args.rate, args.ttl, args.value_bytes, args.minutes, args.period) <= 0 or min(args.drain, args.down) < 0:
-        parser.error("--drain and --down must not be negative, and the other numbers must be positive")
+    if min(args.value_bytes, args.minutes, args.period) <= 0 or min(args.rate, args.ttl, args.drain, args.down) < 0:
+        parser.error("--rate, --ttl, --drain and --down must not be negative, and the other numbers must be positive")
     # The cluster is in a session of its own and would survive the signal.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     with kvasir(args.kvasir, NODES, 1, "group", SHORT_WAITS + args.set) as server:
