@@ -1,4 +1,4 @@
-//! Atomic operations cannot be turned on beside an old node, stay off after the upgrade, and then work on what it stored.
+//! Atomic operations cannot be turned on beside a node of 0.6, stay off after the upgrade, and then work on what it stored.
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -15,7 +15,7 @@ const DATABASE: &str = "10";
 const BUCKET: &str = "redis-10";
 const SCRIPT: &[&str] = &["EVAL", "return redis.call('INCR', KEYS[1])", "1", "count"];
 
-async fn ask(cluster: &Cluster, node: usize, words: &[&str]) -> Reply {
+pub async fn ask(cluster: &Cluster, node: usize, words: &[&str]) -> Reply {
     let sent = [&["SELECT", DATABASE], words]
         .map(|words| Vec::from_iter(words.iter().map(|word| Bytes::from(word.to_string()))));
     eventually(async || {
@@ -54,11 +54,15 @@ pub async fn turn_on(cluster: &Cluster) {
         "{refused:?}"
     );
     declare(cluster, BUCKET, &json!({ "atomic": "conditional" })).await;
+    assert_eq!(ask(cluster, 1, &["GETDEL", "lock"]).await, Reply::Bytes("old".into()));
+}
+
+/// On what the old version stored.
+pub async fn assert_works(cluster: &Cluster) {
     let nodes = cluster.nodes.len();
     let counts = join_all((0..nodes).map(|node| ask(cluster, node, SCRIPT))).await;
     assert!(
         (101..=100 + nodes as i64).all(|count| counts.contains(&Reply::Number(count))),
         "{counts:?}"
     );
-    assert_eq!(ask(cluster, 1, &["GETDEL", "lock"]).await, Reply::Bytes("old".into()));
 }

@@ -1,12 +1,15 @@
-//! Rolling upgrades from 0.6 to this build, under HTTP and Redis load on old and new nodes alike.
+//! Rolling upgrades from 0.6 or 0.7 to this build, under HTTP and Redis load on old and new nodes alike.
 //! Nothing acknowledged may be lost, and every node must serve in every mixed state.
 
 mod atomic;
 mod clients;
 mod flush;
 mod probes;
+mod ttls;
 
 use std::path::PathBuf;
+use std::process::Command;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use hyper::Method;
@@ -18,7 +21,13 @@ use clients::Clients;
 use flush::Database;
 use probes::{Level, Probes};
 
-const OLD_VERSION: &str = "0.6.0";
+static OLD_KVASIR: LazyLock<PathBuf> = LazyLock::new(|| {
+    std::env::var_os("OLD_KVASIR").expect("OLD_KVASIR is not set. try: tests/run upgrade").into()
+});
+static OLD_VERSION: LazyLock<String> = LazyLock::new(|| {
+    let printed = Command::new(&*OLD_KVASIR).arg("--version").output().expect("it runs").stdout;
+    String::from_utf8_lossy(&printed).split_whitespace().nth(1).expect("a version").to_string()
+});
 const FLUSHED_HALFWAY: Database = Database(8);
 const FLUSHED_LAST: Database = Database(9);
 
@@ -40,9 +49,7 @@ struct Rollout {
 impl Rollout {
     /// Forms a cluster of old nodes and starts the load.
     async fn start(mut cluster: Cluster, replication: Value, sloppy: bool) -> Self {
-        let old =
-            std::env::var_os("OLD_KVASIR").expect("OLD_KVASIR is not set. try: tests/run upgrade");
-        cluster.nodes.iter_mut().for_each(|node| node.program = Some(PathBuf::from(&old)));
+        cluster.nodes.iter_mut().for_each(|node| node.program = Some(OLD_KVASIR.clone()));
         // Unoptimized nodes that share a few cores must not shed the probes as overload.
         cluster.set("workers.late_max=5s");
         cluster.enable_redis();
@@ -59,6 +66,7 @@ impl Rollout {
         FLUSHED_HALFWAY.fill(&cluster).await;
         FLUSHED_LAST.fill(&cluster).await;
         atomic::fill(&cluster).await;
+        ttls::fill(&cluster).await;
         let clients = Clients::start(&cluster, sloppy).await;
         Self { cluster, clients, probes: Probes::default(), started: Instant::now() }
     }
@@ -77,12 +85,19 @@ impl Rollout {
                     self.assert_counted(counter, node..nodes).await;
                 }
                 FLUSHED_HALFWAY.count_and_flush(&self.cluster).await;
-                atomic::assert_refused(&self.cluster).await;
+                ttls::extend_beside_old_nodes(&self.cluster).await;
+                if predates_atomic() {
+                    atomic::assert_refused(&self.cluster).await;
+                }
             }
             self.restart(node, Restart::Upgrade).await;
         }
         FLUSHED_LAST.count_and_flush(&self.cluster).await;
-        atomic::turn_on(&self.cluster).await;
+        ttls::check(&self.cluster).await;
+        if predates_atomic() {
+            atomic::turn_on(&self.cluster).await;
+        }
+        atomic::assert_works(&self.cluster).await;
         self.probes.read_all(&self.cluster).await;
         self.clients.finish(&self.cluster).await;
     }
@@ -124,6 +139,10 @@ impl Rollout {
         }
         assert!(sum > 0.0, "{counter} is 0 on nodes {nodes:?}");
     }
+}
+
+fn predates_atomic() -> bool {
+    OLD_VERSION.starts_with("0.6.")
 }
 
 /// Polls until `check` passes, and panics with its last error if it never does.
@@ -173,7 +192,7 @@ async fn until_safe(cluster: &Cluster) {
 
 async fn assert_version(cluster: &Cluster, node: usize) {
     let is_old = cluster.nodes[node].program.is_some();
-    let version = if is_old { OLD_VERSION } else { env!("CARGO_PKG_VERSION") };
+    let version = if is_old { OLD_VERSION.as_str() } else { env!("CARGO_PKG_VERSION") };
     let page = cluster.admin(node, Method::GET, "/metrics", None).await.expect("a response");
     assert!(
         page.text().contains(&format!("version=\"{version}\"")),
