@@ -13,8 +13,9 @@ use tokio::time::Instant;
 use super::lines::Reader;
 use crate::client::{Ask, Client, Repeat};
 use crate::failure::{Exit, Failure};
+use crate::import::line::EXPIRES_MAX_MS;
 use crate::import::line::{One, Pair};
-use crate::import::send::{EXPIRES_MAX_MS, put};
+use crate::import::send::put;
 use crate::now_ms;
 use crate::values::path;
 

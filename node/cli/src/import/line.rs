@@ -12,6 +12,9 @@ use serde_json::value::RawValue;
 /// The media type of values that are kept as their JSON text.
 const JSON: &str = "application/json";
 
+/// The end of the year 9999, which is the latest expiry time that the HTTP API takes.
+pub const EXPIRES_MAX_MS: u64 = 253_402_300_799_999;
+
 /// What one line asks to store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pair {
@@ -147,7 +150,7 @@ pub fn object(text: &[u8]) -> Result<Pair, String> {
             value: object.value,
             value_b64: object.value_b64,
             content_type: object.content_type,
-            expires_ms: object.expires_ms,
+            expires_ms: object.expires_ms.map(|at| at.min(EXPIRES_MAX_MS)),
         }],
         Some(values) => {
             let own = object.value.is_some() || object.value_b64.is_some();
@@ -169,7 +172,11 @@ pub fn object(text: &[u8]) -> Result<Pair, String> {
             _ => return Err("exactly one of value and value_b64 is required".to_owned()),
         };
         let content_type = sibling.content_type.or(value.content_type);
-        Ok(One { content_type, expires_ms: sibling.expires_ms, ..value })
+        Ok(One {
+            content_type,
+            expires_ms: sibling.expires_ms.map(|at| at.min(EXPIRES_MAX_MS)),
+            ..value
+        })
     };
     let values = values.into_iter().map(one).collect::<Result<_, _>>()?;
     checked(Pair { bucket, key, values })
@@ -266,6 +273,12 @@ mod tests {
             read(r#"{"key":"a","value":"b","bucket_b64":"eA=="}"#).unwrap(),
             plain(Some("x"), "a", b"b")
         );
+    }
+
+    #[test]
+    fn expiry_beyond_the_http_api_is_moved_to_its_limit() {
+        let far = object(br#"{"key":"k","value":"v","expires_ms":4611686018427387904}"#).unwrap();
+        assert_eq!(far.values[0].expires_ms, Some(EXPIRES_MAX_MS));
     }
 
     #[test]

@@ -20,8 +20,6 @@ pub const WINDOW_BYTES: usize = 64 * 1024 * 1024;
 pub const TICK: Duration = Duration::from_millis(250);
 /// The place is saved at every so many ticks.
 pub const SAVE_EVERY: u32 = 4;
-/// The end of the year 9999, which is the latest expiry time that the HTTP API takes.
-pub const EXPIRES_MAX_MS: u64 = 253_402_300_799_999;
 
 /// The way out for a key whose siblings only a merge could make.
 const BEYOND_LIMITS: &str = "the key has more siblings than a client may write, and only some were \

@@ -16,9 +16,10 @@ use super::scan::{Chunk, Entry, Item, Kind, Scanner};
 use super::skipped::{Reason, Skipped, SkippedFile};
 use super::state::{START, State};
 use crate::failure::{Exit, Failure};
+use crate::import::line::EXPIRES_MAX_MS;
 use crate::import::line::One;
 use crate::import::report::Report;
-use crate::import::send::{EXPIRES_MAX_MS, SAVE_EVERY, Sender, TICK, WINDOW_BYTES};
+use crate::import::send::{SAVE_EVERY, Sender, TICK, WINDOW_BYTES};
 use crate::progress::Progress;
 use crate::{now_ms, state_file};
 
