@@ -162,7 +162,7 @@ pub(super) fn take(key: &mut Key, step: &Step, expiry_ms: Option<u64>) -> Told {
             let what = What::Set(value.clone(), Until::Time(end));
             key.take(&Step { what, ..step.clone() })
         }
-        (What::Set(..), _) | (_, None) => key.take(step),
+        (What::Set(_, Until::Time(_)), _) | (_, None) => key.take(step),
         (_, Some(end)) => {
             let told = key.take(step);
             if !told.present && key.ends_ms().is_none() {
@@ -216,6 +216,17 @@ fn under(plan: &Plan, order: Order) -> Order {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn set_that_keeps_the_ttl_of_a_missing_key_gets_that_of_the_bucket() {
+        let step =
+            Step { what: What::Set("v".into(), Until::Kept), only: Only::Always, shows: false };
+        let mut key = Key::of(&SiblingSet::new(), 100);
+        for expiry_ms in [700, 900] {
+            take(&mut key, &step, Some(expiry_ms));
+            assert_eq!(key.ends_ms(), Some(700));
+        }
+    }
 
     #[test]
     fn a_lone_set_is_what_it_would_be_among_other_steps() {
