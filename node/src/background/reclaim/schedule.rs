@@ -96,7 +96,8 @@ impl Waiting {
                 Some(Due::Now(from)) => led.has_reached(from).then_some(Step::Round(Some(from))),
                 Some(Due::Soon) => None,
                 Some(Due::Held(members)) => {
-                    held.extend(members);
+                    // Waiting for generations is normal. The control thread reports a member that stalls them.
+                    held.extend(members.into_iter().filter(|(_, why)| *why != Hold::Generation));
                     None
                 }
             };
