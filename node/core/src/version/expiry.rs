@@ -17,7 +17,7 @@ use smallvec::SmallVec;
 use super::dot::{Actor, Dot};
 use super::hybrid_clock::Stamp;
 use super::sibling::{Payload, Sibling};
-use super::timeline::{Timeline, TtlDetails};
+use super::timeline::{PastExpiry, Timeline, TtlDetails};
 
 /// A sibling that sets the key's TTL, or says that it has none: a value, a tombstone or a TTL change.
 #[derive(Debug, Clone, Copy)]
@@ -101,12 +101,9 @@ impl<'a> Expiries<'a> {
             let is_later = |earlier| stamp > earlier || stamp == earlier && is_emptied;
             replaced.take_if(|expiry| is_later(expiry.stamp) && since_ms < expiry.at_ms);
         }
-        past.extend(replaced.map(|expiry| Expiry {
-            at_ms: expiry.at_ms,
-            stamp: expiry.stamp,
-            dot: None,
-            details: None,
-        }));
+        if let Some(PastExpiry { stamp, at_ms }) = replaced {
+            past.push(Expiry { at_ms, stamp, dot: None, details: None });
+        }
         Self { timeline, past, newest, is_newest_past }
     }
 
@@ -160,6 +157,9 @@ impl<'a> Expiries<'a> {
     /// Up to which count the increments on a lane are removed. Those without a time expire with the
     /// newest setting, as they did when they were written.
     pub fn removed_count(&self, lane: Actor) -> u64 {
+        if self.past.is_empty() {
+            return 0;
+        }
         let times = self.timeline.lane(lane);
         let are_all_removed = match times.written_ms {
             0 => self.is_newest_past,

@@ -81,9 +81,10 @@ impl SiblingSet {
         Some(Group { dots: vec![dot], stamp, sibling, expires_ms: sight.ends_ms })
     }
 
-    /// Whether [`Self::latest`] shows nothing, without building the value.
-    pub fn shows_no_latest(&self, now_ms: u64) -> bool {
-        self.sight(now_ms).kind.is_none()
+    /// Whether [`Self::latest`] shows nothing, and no deadline is still to come.
+    pub(crate) fn is_over(&self, now_ms: u64) -> bool {
+        let sight = self.sight(now_ms);
+        sight.kind.is_none() && sight.expiries.current().is_none_or(|ttl| ttl.deadline_ms.is_none())
     }
 
     /// As [`Self::latest`], in the form in which other buckets are shown: no group or one.

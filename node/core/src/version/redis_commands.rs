@@ -526,7 +526,7 @@ impl SiblingSet {
     /// Whether a read at `now_ms` shows nothing of it, whatever the mode of its bucket.
     pub fn shows_nothing(&self, now_ms: u64) -> bool {
         match self.is_typed() {
-            true => self.shows_no_latest(now_ms),
+            true => self.sight(now_ms).kind.is_none(),
             false => self.live(now_ms).next().is_none(),
         }
     }

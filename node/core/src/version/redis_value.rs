@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::counter::{Counter, Run};
 use super::dot::Dot;
-use super::expiry::{Expiries, TtlSetting};
+use super::expiry::{Expiries, TtlSetting, TtlSettings};
 use super::hybrid_clock::Stamp;
 use super::number::{Fraction, integer};
 use super::set::SiblingSet;
@@ -66,8 +66,9 @@ fn raise<'a>(newest: &mut Option<Entry<'a>>, entry: Entry<'a>) {
 impl SiblingSet {
     /// The expiries up to `now_ms` (Unix milliseconds).
     pub(super) fn expiries(&self, now_ms: u64) -> Expiries<'_> {
-        let settings = self.siblings().iter().filter_map(TtlSetting::of);
-        Expiries::new(settings.collect(), self.timeline(), now_ms)
+        let mut settings = TtlSettings::new();
+        self.siblings().iter().filter_map(TtlSetting::of).for_each(|one| settings.push(one));
+        Expiries::new(settings, self.timeline(), now_ms)
     }
 
     /// What the key is at `now_ms` (Unix milliseconds).

@@ -75,6 +75,9 @@ impl<K: Ord, V> SortedMap<K, V> {
         K: Clone,
         V: Clone,
     {
+        if self.is_empty() {
+            return self.0.clone_from(&other.0);
+        }
         let mut new = Vec::new();
         for (key, value) in other {
             match self.get_mut(key) {

@@ -90,13 +90,20 @@ impl Summary {
             }
         })?;
         let any = entries.part.map_or(any, |_| Visible::Always);
-        for _ in 0..if is_table { reader.number("increments")? } else { 0 } {
+        let runs = if is_table { reader.number("increments")? } else { 0 };
+        if timeline.last_expiry.is_none() && settings.iter().all(|ttl| ttl.deadline_ms.is_none()) {
+            let has_text = entries.text.is_some_and(|(_, text)| text.has_value());
+            let has_entries = has_text || entries.part.is_some() || runs > 0;
+            let latest = if has_entries { Visible::Always } else { Visible::Never };
+            return Ok(Self { incarnation, any, latest });
+        }
+        for _ in 0..runs {
             entries.increments.push(table::skip_run(&mut reader, &actors)?);
         }
         if version == TIMELINE_VERSION {
             timeline.read_tail(&mut reader, &actors)?;
         }
-        let at_first = Expiries::new(settings.clone(), &timeline, 0);
+        let at_first = Expiries::new(TtlSettings::from_slice(&settings), &timeline, 0);
         let latest = match at_first.current().filter(|ttl| ttl.deadline_ms.is_some()) {
             _ if !entries.survive(&at_first, &timeline)? => Visible::Never,
             Some(ttl)

@@ -13,7 +13,7 @@
 //! ```
 //! `expired` is 0 and has no stamp if the key never expired. Times are Unix milliseconds.
 
-use super::codec::{CodecError, Reader, put_actor, put_number};
+use super::codec::{CodecError, Reader, put_actor, put_number, room_for};
 use super::dot::{Actor, Dot};
 use super::hybrid_clock::Stamp;
 use super::sorted::SortedMap;
@@ -188,8 +188,11 @@ fn read_map<K: Ord, V>(
     reader: &mut Reader<'_>,
     entry: impl Fn(&mut Reader<'_>) -> Result<(K, V), CodecError>,
 ) -> Result<SortedMap<K, V>, CodecError> {
-    let entries = (0..reader.count("a timeline", 2)?).map(|_| entry(reader));
-    let entries: Vec<(K, V)> = entries.collect::<Result<_, _>>()?;
+    let count = reader.count("a timeline", 2)?;
+    let mut entries = room_for(count);
+    for _ in 0..count {
+        entries.push(entry(reader)?);
+    }
     match entries.is_sorted_by(|a, b| a.0 < b.0) {
         true => Ok(entries.into()),
         false => Err(CodecError::NotCanonical("a timeline is not in order")),

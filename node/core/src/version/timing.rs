@@ -44,7 +44,9 @@ impl Timing {
         let replaced = read.siblings().iter().filter_map(TtlSetting::of);
         let replaced = replaced.filter(|ttl| ttl.is_change && Some(ttl.stamp) > expired_stamp);
         let since_ms = replaced.map(|ttl| ttl.since_ms(read.timeline())).fold(now_ms, u64::min);
-        let seen = if has_deadline { read.context().rows().collect() } else { Default::default() };
+        // Of an actor's rows the later one stays, which is the higher.
+        let beyond_holes = read.context().runs().map(|(first, last)| (first.actor, last));
+        let seen = read.context().vector().chain(beyond_holes).filter(|_| has_deadline).collect();
         times.details = TtlDetails { since_ms: Some(since_ms), seen };
         Self { read: Some(times.into()) }
     }

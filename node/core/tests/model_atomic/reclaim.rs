@@ -5,7 +5,6 @@
 
 use kvasir_core::atomic::WINDOW_MAX_MS;
 use kvasir_core::reclaim::is_dead;
-use kvasir_core::ring::Mode;
 use kvasir_core::version::{Dot, Record, SiblingSet};
 
 use super::rules::Weakness;
@@ -95,12 +94,11 @@ impl World<'_> {
             return None;
         }
         let set = &owners().next()?.disk.record.set;
-        let mode = if self.family.keeps_siblings { Mode::Siblings } else { Mode::Redis };
         let judged = match self.weak(Weakness::EraseOpenProposal) {
             true => &set.clone().with_register(None),
             false => set,
         };
-        if is_dead(judged, mode, slowest_ms) {
+        if is_dead(judged, self.family.keeps_siblings, slowest_ms) {
             let agree = owners().all(|node| node.disk.record.set == *set);
             return agree.then(|| Garbage::Set(set.clone()));
         }

@@ -67,7 +67,7 @@ pub fn check(rules: Rules, history: &[Step]) -> Result<(), String> {
     for (index, &(at, command)) in history.iter().enumerate() {
         now_ms += STEP_MS;
         let had = replicas[at].knows;
-        let was_absent = replicas[at].record.set.shows_no_latest(now_ms);
+        let was_absent = Key::of(&replicas[at].record.set, now_ms).kind().is_none();
         let wrote = match command {
             Command::Merge(from) => merge(&mut replicas, at, from),
             _ => replicas[at].run((at, command), index, now_ms, rules),

@@ -56,21 +56,21 @@ impl PageScan {
         }
     }
 
-    fn may_erase(&self, entry: &SweepEntry<'_>, set: &SiblingSet, mode: Mode) -> bool {
+    fn may_erase(&self, entry: &SweepEntry<'_>, set: &SiblingSet, keeps_siblings: bool) -> bool {
         let Some(Erasure { watermark, last_hash, exempt }) = &self.request.erase else {
             return false;
         };
-        let is_confirmed =
-            entry.sequence <= watermark.sequence && is_dead(set, mode, watermark.cutoff_ms);
+        let is_confirmed = entry.sequence <= watermark.sequence
+            && is_dead(set, keeps_siblings, watermark.cutoff_ms);
         (is_confirmed || self.planted.is(Bug::EraseUnequal))
             && entry.key.hash() <= *last_hash
             && exempt.binary_search(&entry.key.hash()).is_err()
     }
 
     /// A record that is not old enough to be compared, or not dead at all.
-    fn note(&mut self, entry: &SweepEntry<'_>, set: &SiblingSet, mode: Mode) {
+    fn note(&mut self, entry: &SweepEntry<'_>, set: &SiblingSet, keeps_siblings: bool) {
         let (findings, key) = (&mut self.findings, entry.key);
-        if is_dead(set, mode, self.now_ms) {
+        if is_dead(set, keeps_siblings, self.now_ms) {
             findings.dead += 1;
             findings.dead_bytes += entry.bytes();
             return;
@@ -89,15 +89,16 @@ impl PageScan {
 impl Sweeper for PageScan {
     fn visit(&mut self, entry: &SweepEntry<'_>) -> Result<(), Interrupted> {
         let Ok(mut record) = Record::decode_shared(entry.value) else { return Ok(()) };
-        let mode = self.formed.ring.document().settings(entry.key.bucket()).mode;
+        let keeps_siblings =
+            self.formed.ring.document().settings(entry.key.bucket()).mode == Mode::Siblings;
         let list = self.request.list;
         let is_listed =
-            entry.sequence <= list.sequence && is_dead(&record.set, mode, list.cutoff_ms);
+            entry.sequence <= list.sequence && is_dead(&record.set, keeps_siblings, list.cutoff_ms);
         // One from before 0.8 is rewritten, the same on every owner, and the next round lists it.
         let is_undated = is_listed && record.set.date_expired(list.cutoff_ms);
         let is_rewritten = is_undated && entry.replace(put(&record))?;
         if !is_undated
-            && self.may_erase(entry, &record.set, mode)
+            && self.may_erase(entry, &record.set, keeps_siblings)
             && entry.replace(Change::Erase)?
         {
             self.findings.erased += 1;
@@ -107,7 +108,7 @@ impl Sweeper for PageScan {
             self.findings.dead += 1;
             self.findings.dead_bytes += entry.bytes();
         } else {
-            self.note(entry, &record.set, mode);
+            self.note(entry, &record.set, keeps_siblings);
         }
         Ok(())
     }
