@@ -89,7 +89,7 @@ fn four_times_what_a_cluster_can_do_leaves_it_doing_what_it_can() {
         // A round of anti-entropy raises the p99, and would fall into only one of the two periods that are compared.
         let sim = cluster(91, &["http.requests_max=128", "repair.interval=1h"]).await;
         let (volley, client) = (volley(&sim), || sim.client(10 * SECOND));
-        let peak = peak(&sim, &volley, 24).await;
+        let peak = peak(&sim, &volley, 32).await;
         let going = Rc::new(Cell::new(true));
         let bounds = watched(&sim, &going);
         let half = |seconds: u32| Rate { per_s: peak / 2.0, lasts: seconds * SECOND };

@@ -14,8 +14,6 @@ use kvasir_tests::sim::{Conditions, Scenario, Sim, hunt, run};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use crate::database::Database;
-
 /// Fast enough to be watched.
 const FAST: &[&str] = &[
     "reclaim.generation=2s",
@@ -217,6 +215,7 @@ fn a_key_that_is_deleted_again_while_its_batch_waits_keeps_the_new_tombstone() {
         write_and_delete(&sim, &[0, 1, 2]).await;
         sleep(Duration::from_secs(110)).await;
         assert!(total(&sim, 3, "waiting").await >= KEYS);
+        assert_eq!(reclaim(&sim, 0).await["heldUpBy"], serde_json::json!([]), "waiting is normal");
         let (http, server) = (sim.client(Duration::from_secs(10)), &sim.servers()[0]);
         for key in 0..KEYS / 2 {
             for method in [Method::PUT, Method::DELETE] {
@@ -262,27 +261,38 @@ fn partitions_of_several_pages_are_erased_in_one_round() {
 #[ignore = "long simulation: tests/run slow"]
 fn writes_are_slowed_while_reclaim_falls_behind_and_the_status_says_so() {
     run(async {
-        let db = Database::new(71, (3, 3), FASTEST, Planted::default()).await;
-        // Every request of a round takes seconds.
-        for (from, to) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
-            db.weather.set_lag(from, to, Duration::from_millis(600));
-        }
-        let delay_ms = async || reclaim(&db, 0).await["writeDelayMs"].as_u64().expect("a number");
+        let mut sim = Sim::new(71, 3, FASTEST);
+        sim.redis = true;
+        sim.form_some(3, Some(6)).await;
+        sleep(Duration::from_secs(5)).await;
+        // Writes need only the two near nodes, but each of the 64 rounds waits for the far one.
+        let set_lag = |ms| {
+            for (from, to) in [(0, 2), (1, 2), (2, 0), (2, 1)] {
+                sim.weather.set_lag(from, to, Duration::from_millis(ms));
+            }
+        };
+        let client = sim.redis_client(Duration::from_secs(30));
+        let set = async |keys: std::ops::Range<usize>| {
+            let words = |key: usize| ["SET", &key.to_string(), "v", "PX", "2000"].map(String::from);
+            let sets = Vec::from_iter(keys.map(|key| words(key).map(Into::into).to_vec()));
+            let began = Instant::now();
+            client.ask("n0:6379", &sets).await.expect("replies");
+            began.elapsed()
+        };
+        let delay_ms = async || reclaim(&sim, 0).await["writeDelayMs"].as_u64().expect("a number");
+        set_lag(400);
         let mut second = 0;
         while delay_ms().await == 0 {
+            assert!(second < 40, "writes are not slowed: {}", reclaim(&sim, 0).await);
+            set(500 * second..500 * (second + 1)).await;
+            sleep(Duration::from_secs(1)).await;
             second += 1;
-            assert!(second < 40, "writes are not slowed: {}", reclaim(&db, 0).await);
-            db.each(1, 300 * second, &format!("SET k{second}:# v PX 2000")).await;
         }
-        assert!(reclaim(&db, 0).await["backlog"].as_u64() > Some(1_000));
-        for (from, to) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
-            db.weather.set_lag(from, to, Duration::ZERO);
-        }
-        let (delay, began) = (delay_ms().await, Instant::now());
-        assert_eq!(db.ask(0, "SET other v").await, "OK");
-        assert!(began.elapsed() >= Duration::from_millis(delay), "{:?}", began.elapsed());
+        let slowed = set(0..1).await;
+        set_lag(0);
         sleep(Duration::from_secs(60)).await;
-        assert_eq!((delay_ms().await, total(&db, 3, "backlog_keys").await), (0, 0));
+        assert_eq!((delay_ms().await, total(&sim, 3, "backlog_keys").await), (0, 0));
+        assert!(slowed >= Duration::from_millis(8) && set(0..1).await < slowed, "{slowed:?}");
     });
 }
 

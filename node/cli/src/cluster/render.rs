@@ -64,17 +64,7 @@ pub fn status(status: &Status, colour: bool) -> String {
             held_up(&held.why)
         ));
     }
-    for node in &status.nodes {
-        let reclaim = node.load.as_ref().and_then(|load| load.reclaim.as_ref());
-        let Some(reclaim) = reclaim.filter(|reclaim| reclaim.write_delay_ms > 0) else { continue };
-        parts.push(format!(
-            "  node {} delays writes by {} ms: keys expire or are deleted faster than reclaim \
-             erases them ({} wait). Write less, or add nodes",
-            short(node.id),
-            reclaim.write_delay_ms,
-            bytes(reclaim.backlog_bytes)
-        ));
-    }
+    parts.extend(status.nodes.iter().filter_map(write_delay));
     if !status.nodes.is_empty() {
         let titles = [
             "ST", "NODE", "MACHINE", "ZONE", "DC", "OWNS", "KEYS", "LOAD", "HTTP", "ADMIN",
@@ -170,6 +160,18 @@ fn node_row(node: &NodeStatus) -> Vec<String> {
         dash(&node.version),
         node.for_ms.map_or("-".into(), |ms| age(Duration::from_millis(ms))),
     ]
+}
+
+/// What a node does about a reclaim that falls behind.
+fn write_delay(node: &NodeStatus) -> Option<String> {
+    let reclaim = node.load.as_ref()?.reclaim.as_ref().filter(|load| load.write_delay_ms > 0)?;
+    Some(format!(
+        "  node {} delays writes by {} ms: keys expire or are deleted faster than reclaim erases \
+         them ({} wait). Write less, or add nodes",
+        short(node.id),
+        reclaim.write_delay_ms,
+        bytes(reclaim.backlog_bytes)
+    ))
 }
 
 /// Why a member holds reclaim up.
@@ -427,6 +429,20 @@ mod tests {
 
     fn id(at: usize) -> NodeId {
         N[at].parse().unwrap()
+    }
+
+    #[test]
+    fn delayed_writes_are_explained() {
+        let mut node = node(0, "alive");
+        assert_eq!(write_delay(&node), None);
+        let reclaim = kvasir_core::admin_api::ReclaimLoad {
+            write_delay_ms: 16,
+            backlog_bytes: 3 << 30,
+            ..Default::default()
+        };
+        node.load.as_mut().unwrap().reclaim = Some(reclaim);
+        let line = write_delay(&node).unwrap();
+        assert!(line.contains("delays writes by 16 ms") && line.contains("GiB wait"), "{line}");
     }
 
     #[test]

@@ -15,7 +15,7 @@ use super::expiry::DISTANT_MS;
 use super::faults::{self, Fault};
 use super::snapshot::Fields;
 use super::world::{Phase, World};
-use crate::database::wait;
+use crate::database::{Database, wait};
 
 pub const ERASING: &str = "a key can be reused while its owners erase it";
 pub const ERASED: &str = "a key can be reused after a crash undid its erasure";
@@ -131,10 +131,16 @@ pub async fn during_erasure(world: &World, crashes: bool) {
     for (key, write) in keys.iter().zip(FIRST_USES) {
         assert!(use_briefly(phase, (writer, key), write).await, "there is no fault yet");
     }
+    // The late owner gets the writer's messages at once, but no read waits for its replies.
+    let set_lag = |cluster: &Database, ms| {
+        for (from, to) in [(leader, late), (late, writer)] {
+            cluster.weather.set_lag(from, to, Duration::from_millis(ms));
+        }
+    };
     {
         let (mut cluster, began) = (world.cluster.lock().await, Instant::now());
         let watched = if crashes { late } else { writer };
-        cluster.weather.set_lag(leader, late, Duration::from_millis(if crashes { 0 } else { 400 }));
+        set_lag(&cluster, if crashes { 0 } else { 400 });
         while cluster.replica(watched, "redis-0", &keys[0]).await.expect("it runs").found {
             let erased = cluster.erased_on(watched);
             while cluster.erased_on(watched) == erased {
@@ -150,7 +156,7 @@ pub async fn during_erasure(world: &World, crashes: bool) {
     let again =
         keys.iter().zip(REUSES).map(|(key, again)| reuse(phase, promise, (writer, key), again));
     join_all(again).await;
-    world.cluster.lock().await.weather.set_lag(leader, late, Duration::ZERO);
+    set_lag(&*world.cluster.lock().await, 0);
     faults::repair(world).await;
     faults::settle(world).await;
 }
