@@ -41,7 +41,7 @@ pub use moving::Moving;
 pub use observer::Observers;
 pub use order::{Minted, Order, SetLimit, Size, Writes};
 pub use reclaim::Holder;
-pub use sweep::SWEEP_RETRY;
+pub use sweep::{SWEEP_RETRY, rest_after};
 pub use usage::Usage;
 pub use view::{Duty, Formed, Member, OtherVersion, Pass, View, Views};
 pub use watches::Watches;

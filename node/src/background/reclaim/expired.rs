@@ -33,22 +33,26 @@ impl Freer<'_> {
     /// Runs until the node stops.
     pub async fn run(&self) {
         let (mut generation, mut since, mut freed_until_ms) = (0, Instant::now(), 0);
-        let pause_ms = self.pause.max(ROUND).as_millis() as u64;
         loop {
             sleep(ROUND).await;
             let view = self.views.load();
             if view.generation != generation {
                 (generation, since) = (view.generation, Instant::now());
             }
-            // Rounded, so that all replicas free the same records at the same time.
-            let cutoff_ms = self.replica.expiry_cutoff_ms() / pause_ms * pause_ms;
+            let cutoff_ms = self.cutoff_ms();
             // In a merge, 0.6 may prefer the freed form.
             if cutoff_ms != freed_until_ms && !view.has_outdated() && self.is_blocked(&view, since)
             {
-                self.pass(cutoff_ms).await;
+                self.pass().await;
                 freed_until_ms = cutoff_ms;
             }
         }
+    }
+
+    /// Rounded, so that all replicas free the same records at the same time.
+    fn cutoff_ms(&self) -> u64 {
+        let pause_ms = self.pause.max(ROUND).as_millis() as u64;
+        self.replica.expiry_cutoff_ms() / pause_ms * pause_ms
     }
 
     fn is_blocked(&self, view: &View, generation_began: Instant) -> bool {
@@ -61,9 +65,11 @@ impl Freer<'_> {
         })
     }
 
-    async fn pass(&self, cutoff_ms: u64) {
-        let (usage, now_ms) = (self.replica.usage(), self.replica.now_ms());
+    async fn pass(&self) {
+        let usage = self.replica.usage();
         for partition in usage.partitions() {
+            // A pass can take minutes, in which much more expires.
+            let (now_ms, cutoff_ms) = (self.replica.now_ms(), self.cutoff_ms());
             if usage.of(partition, |counters| counters.may_hold_expired(now_ms)) == Some(true) {
                 match self
                     .replica

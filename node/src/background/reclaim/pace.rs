@@ -8,11 +8,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::metrics::ReclaimMetrics;
 use crate::replica::reclaim::Findings;
-use crate::replica::{Replica, Views};
+use crate::replica::{Replica, Views, rest_after};
 
-/// Live bytes that a scan reads without a limit for each dead one. Reclaim so speeds up with the
-/// write rate, and garbage stays below a quarter of the data.
-const LIVE_PER_DEAD: u64 = 3;
 /// How often in a period the throttle checks whether reclaim is working.
 const SAMPLES: u32 = 20;
 
@@ -40,10 +37,8 @@ impl Pace {
 
     /// Rests after a page of a round.
     pub async fn rest(&self, page: &Findings) {
-        let free = LIVE_PER_DEAD * (page.dead_bytes + page.erased_bytes);
-        let paced = page.live_bytes.saturating_sub(free);
-        if paced > 0 {
-            let cost = Duration::from_micros(paced.saturating_mul(1_000_000) / self.rate);
+        let cost = rest_after((page.live_bytes, page.dead_bytes + page.erased_bytes), self.rate);
+        if !cost.is_zero() {
             self.paid_at.set(self.paid_at.get().max(Instant::now()) + cost);
             counted(&self.resting, sleep_until(self.paid_at.get())).await;
         }
