@@ -132,11 +132,11 @@ def until_ready():
 
 
 def check(args):
-    """The scrub has compared the Merkle trees with the data all along. Once all is erased, the counts must be zero."""
+    """The scrub has compared the Merkle trees with the data all along. Once all has expired, no key may count as expiring."""
     checked, wrong = (sum(metrics()[f"kvasir_repair_tree_{name}_total"]) for name in ("checked_chunks", "wrong_leaves"))
     usage = http_json("GET", BASE_PORT, "/v1/usage")["buckets"].get("redis-0", {})
     print(f"\nMerkle trees: {checked:,.0f} chunks checked, {wrong:,.0f} wrong leaves. Counted: {usage or 'no records'}")
-    if wrong or (args.ttl and args.drain > args.ttl and usage.get("keys")):
+    if wrong or (args.ttl and args.drain > args.ttl and usage.get("expiring")):
         raise RuntimeError("a Merkle tree or a count differs from the data")
 
 

@@ -50,6 +50,23 @@ fn disk_space_returns_while_a_member_is_down_and_the_rest_when_it_is_back() {
 }
 
 #[test]
+#[ignore = "long simulation: tests/run slow"]
+fn disk_space_returns_within_half_an_hour_with_default_settings() {
+    run(async {
+        let db = Database::new(7, (3, 3), &[], Planted::default()).await;
+        db.each(0, 30, "SET s# v EX 86400").await;
+        db.each(0, 30, "EXPIRE s# 60").await;
+        db.each(0, 30, "INCR n#").await;
+        db.each(0, 30, "EXPIRE n# 60").await;
+        let bytes = || (0..3).map(|host| db.table_bytes(host)).sum::<u64>();
+        wait(10 * 60).await;
+        assert!(bytes() > 0 && db.erased() == 0);
+        wait(21 * 60).await;
+        assert_eq!((bytes(), db.erased()), (0, 3 * 60));
+    });
+}
+
+#[test]
 fn a_ttl_that_was_extended_on_other_replicas_keeps_its_value() {
     let read = |planted: Planted| {
         run(async {
