@@ -96,12 +96,14 @@ async def report(load, seconds):
         def rate(name, before=before, last=last):
             return (mean(name, [last]) - mean(name, [before])) / period
 
+        # The others lead the partitions of a node that is down.
+        leaders = NODES - (0 < end - load.args.minutes * 60 <= load.args.down * 60)
         cells = [
             f"{end}",
             f"{len(latencies) * load.per_tick / period:,.0f}",
             f"{rate('kvasir_reclaim_erased_total'):,.0f}",
             f"{rate('kvasir_reclaim_freed_total'):,.0f}",
-            f"{mean('kvasir_reclaim_backlog_keys') * NODES:,.0f}",
+            f"{mean('kvasir_reclaim_backlog_keys') * leaders:,.0f}",
             f"{mean('kvasir_storage_table_bytes') / MB:,.0f}",
             f"{mean('process_resident_memory_bytes') / MB:,.0f}",
             f"{rate('process_cpu_seconds_total'):.2f}",
