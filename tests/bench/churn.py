@@ -30,6 +30,7 @@ SHORT_WAITS = ["reclaim.generation=5s", "reclaim.min_age=10s", "reclaim.pause=10
 SHORT_WAITS += ["repair.scrub_interval=5m"]
 COLUMNS = ["Seconds", "SETs/s", "Erased/s", "Freed/s", "Backlog", "SSTables, MB", "Memory, MB", "CPU, cores", "p99, ms"]
 MB = 1_000_000
+LIST_LIMIT, ERASE_SECONDS = 1_000, 900
 
 
 class Load:
@@ -133,13 +134,30 @@ def until_ready():
                 time.sleep(0.1)
 
 
+def until_counts_match_listing():
+    """Once all has expired and is erased, the counters must show only what a listing finds. Any drift keeps them off it."""
+    began = time.monotonic()
+    while True:
+        usage = http_json("GET", BASE_PORT, "/v1/usage")["buckets"].get("redis-0", {})
+        if usage.get("records", 0) < LIST_LIMIT:
+            listed = len(http_json("GET", BASE_PORT, f"/v1/kv/redis-0?limit={LIST_LIMIT}&r=all")["keys"])
+            if [usage.get(name, 0) for name in ("keys", "records", "expiring")] == [listed, listed, 0]:
+                print(f"After {time.monotonic() - began:.0f} s more, the counts equal a listing: {listed} keys, no other record.")
+                return
+        if time.monotonic() - began > ERASE_SECONDS:
+            raise RuntimeError(f"after {ERASE_SECONDS} s, the counts still differ from the data: {usage}")
+        time.sleep(5)
+
+
 def check(args):
-    """The scrub has compared the Merkle trees with the data all along. Once all has expired, no key may count as expiring."""
+    """The scrub has compared the Merkle trees with the data all along."""
+    print()
+    if 0 < args.ttl < args.drain:
+        until_counts_match_listing()
     checked, wrong = (sum(metrics()[f"kvasir_repair_tree_{name}_total"]) for name in ("checked_chunks", "wrong_leaves"))
-    usage = http_json("GET", BASE_PORT, "/v1/usage")["buckets"].get("redis-0", {})
-    print(f"\nMerkle trees: {checked:,.0f} chunks checked, {wrong:,.0f} wrong leaves. Counted: {usage or 'no records'}")
-    if wrong or (args.ttl and args.drain > args.ttl and usage.get("expiring")):
-        raise RuntimeError("a Merkle tree or a count differs from the data")
+    print(f"Merkle trees: {checked:,.0f} chunks checked, {wrong:,.0f} wrong leaves.")
+    if wrong:
+        raise RuntimeError("a Merkle tree differs from the data")
 
 
 async def run(server, args):
