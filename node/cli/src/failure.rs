@@ -80,6 +80,14 @@ impl Failure {
         Self::new(Exit::Error, message, next)
     }
 
+    /// The async runtime or a signal handler cannot be set up.
+    pub fn cannot_start(error: std::io::Error) -> Self {
+        Self::error(
+            format!("the process cannot start: {error}"),
+            "check the limits on open files and threads (`ulimit -a`)",
+        )
+    }
+
     /// Exit code 2.
     pub fn usage(message: impl Into<String>, next: impl Into<String>) -> Self {
         Self::new(Exit::Usage, message, next)

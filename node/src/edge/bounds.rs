@@ -211,7 +211,8 @@ fn fitted(mut config: Config, workers: u64, limit: u64) -> Result<Config, TooFew
     let clients = (left / 2).min(u64::from(*http));
     let nodes = ((left - clients) / 2).min(u64::from(*peer));
     if clients < USEFUL || nodes < USEFUL {
-        let needed = files + fixed + workers * 4 * USEFUL;
+        // Files take a quarter of the limit, and Redis clients a quarter of the connections.
+        let needed = ((fixed + workers * 6 * USEFUL) * 4).div_ceil(3);
         return Err(TooFewFiles { limit, needed });
     }
     tracing::warn!(
@@ -260,6 +261,11 @@ mod tests {
         assert_eq!((http.connections_max, http.watch_connections, peer), (4_096, 8_192, 1_164));
         let error = fitted(256).unwrap_err().to_string();
         assert!(error.contains("256") && error.contains("ulimit -n"), "{error}");
+        for workers in 1..=64 {
+            let needed = super::fitted(Config::default(), workers, 256).unwrap_err().needed;
+            assert!(super::fitted(Config::default(), workers, needed).is_ok(), "{workers} workers");
+            assert!(needed <= 1_024 * workers, "node/pgo/build checks for this much");
+        }
     }
 
     #[test]

@@ -256,8 +256,10 @@ impl Cluster {
 
     fn died(&self, number: usize, what: &str) -> Failure {
         let node = &self.nodes[number];
+        // A failure's message is one line, with line breaks escaped.
+        eprint!("the log of node {number} ends with:\n{}", node.last_words());
         Failure::error(
-            format!("node {number} {what}\n{}", node.last_words().trim_end()),
+            format!("node {number} {what}"),
             format!("`kvasir dev --keep DIR` keeps the whole log in DIR/node-{number}/log"),
         )
     }

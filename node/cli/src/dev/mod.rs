@@ -91,10 +91,7 @@ pub fn run(arguments: &Dev) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let outcome = match runtime {
         Ok(runtime) => runtime.block_on(live(arguments)),
-        Err(error) => Err(Failure::error(
-            format!("the process cannot start: {error}"),
-            "check the limits on open files and threads (`ulimit -a`)",
-        )),
+        Err(error) => Err(Failure::cannot_start(error)),
     };
     match outcome {
         Ok(code) => ExitCode::from(code),
