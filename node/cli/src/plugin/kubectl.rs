@@ -2,9 +2,10 @@
 
 use std::ffi::OsString;
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Command, ExitCode, Stdio};
 
 use serde_json::Value;
+use tokio::process::Child;
 
 use super::Place;
 use crate::failure::{Exit, Failure};
@@ -52,9 +53,8 @@ impl Kubectl {
     fn command(&self, words: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
         command.args(&self.place);
-        // The deadline becomes part of the query, and the API server hands that of a raw call on to the node.
         // A forwarded port stays open for as long as the user wants.
-        if !words.contains(&"--raw") && words[0] != "port-forward" {
+        if words[0] != "port-forward" {
             command.arg(DEADLINE);
         }
         command.args(words);
@@ -95,12 +95,17 @@ impl Kubectl {
         Ok(code.unwrap_or(Exit::Error.code()).into())
     }
 
-    /// Starts it with its standard output in a pipe.
+    /// Starts it with its standard output in a pipe. It is killed when it is dropped.
     ///
     /// # Errors
     /// It is not there.
     pub fn start(&self, words: &[&str]) -> Result<Child, Failure> {
-        self.command(words).stdout(Stdio::piped()).spawn().map_err(|error| self.absent(&error))
+        let mut command = tokio::process::Command::from(self.command(words));
+        command
+            .stdout(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .map_err(|error| self.absent(&error))
     }
 
     /// The options that select cluster and namespace, each after a space, for a command that the user is to type.

@@ -3,6 +3,7 @@
 //! kubectl itself does the talking, with its contexts and logins, so whoever may use it for a cluster may use
 //! this. What is asked of a node is asked in its pod, where address and token are set.
 
+mod forward;
 mod kubectl;
 mod report;
 #[cfg(test)]
@@ -173,29 +174,37 @@ fn best_pod(kubectl: &Kubectl, name: &str) -> Result<String, Failure> {
 fn nobody_runs(kubectl: &Kubectl, name: &str) -> Failure {
     match kubectl.cluster(name) {
         Err(failure) => failure,
-        Ok(cluster) if cluster["spec"]["hibernated"] == true => Failure::new(
-            Exit::Unavailable,
-            format!("{name} is hibernated: its nodes are stopped"),
-            format!("kubectl kvasir wake {name}"),
-        ),
+        Ok(cluster) if cluster["spec"]["hibernated"] == true => is_hibernated(kubectl, name),
         Ok(_) => Failure::new(
             Exit::Unavailable,
             format!("no node of {name} is running"),
-            format!("kubectl describe kvc {name}"),
+            format!("kubectl describe kvc {name}{}", kubectl.options()),
         ),
     }
 }
 
+fn is_hibernated(kubectl: &Kubectl, name: &str) -> Failure {
+    Failure::new(
+        Exit::Unavailable,
+        format!("{name} is hibernated: its nodes are stopped"),
+        format!("kubectl kvasir wake {name}{}", kubectl.options()),
+    )
+}
+
 fn restart(kubectl: &Kubectl, name: &str) -> Result<ExitCode, Failure> {
+    let (cluster, place) = (kubectl.cluster(name)?, kubectl.options());
+    if cluster["spec"]["hibernated"] == true {
+        return Err(is_hibernated(kubectl, name));
+    }
     // The API server defaults the field, so it is absent only with a CRD before 0.7.
-    let next = if let Some(revision) = kubectl.cluster(name)?["spec"]["restartRevision"].as_i64() {
+    let next = if let Some(revision) = cluster["spec"]["restartRevision"].as_i64() {
         let patch = serde_json::json!({"spec": {"restartRevision": revision + 1}}).to_string();
         kubectl.answer(&["patch", "kvc", name, "--type=merge", "--patch", &patch])?;
-        format!("to wait: kubectl wait kvc/{name} --for=condition=Ready --timeout=30m")
+        format!("to wait: kubectl wait kvc/{name} --for=condition=Ready --timeout=30m{place}")
     } else {
         let selector = kubectl::selector(name);
         kubectl.answer(&["rollout", "restart", "statefulset", "--selector", &selector])?;
-        format!("to watch: kubectl get pods -l {selector} -w")
+        format!("to watch: kubectl get pods -l {selector} -w{place}")
     };
     say(&format!(
         "the nodes of {name} will restart one at a time while the ring is healthy\n{next}"
@@ -207,14 +216,15 @@ fn hibernate(kubectl: &Kubectl, name: &str, hibernated: bool) -> Result<ExitCode
     kubectl.cluster(name)?;
     let patch = serde_json::json!({"spec": {"hibernated": hibernated}}).to_string();
     kubectl.answer(&["patch", "kvc", name, "--type=merge", "--patch", &patch])?;
+    let place = kubectl.options();
     say(&match hibernated {
         true => format!(
             "the nodes of {name} will stop and keep their volumes\nto start them again: kubectl \
-             kvasir wake {name}"
+             kvasir wake {name}{place}"
         ),
         false => format!(
             "the nodes of {name} will start from their existing volumes\nto wait: kubectl wait \
-             kvc/{name} --for=condition=Ready --timeout=5m"
+             kvc/{name} --for=condition=Ready --timeout=5m{place}"
         ),
     })?;
     Ok(ExitCode::SUCCESS)

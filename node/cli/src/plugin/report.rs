@@ -3,6 +3,7 @@
 //! Each part is written as it comes, so that many nodes take time and no memory. What cannot be had, for want of
 //! rights or because a node is silent, is named in the archive and holds up nothing.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Write;
 use std::path::PathBuf;
@@ -12,6 +13,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::Value;
 
+use super::forward;
 use super::kubectl::{Kubectl, Pod, selector};
 use crate::failure::{Exit, Failure};
 use crate::output::say;
@@ -20,22 +22,25 @@ use crate::output::say;
 const LINES: &str = "--tail=20000";
 /// Most bytes of each log.
 const BYTES: &str = "--limit-bytes=10000000";
-/// Where the node of a pod shows its metrics.
-const ADMIN_PORT: u16 = 9098;
+const OPERATOR: &str = "--selector=app.kubernetes.io/name=kvasir-operator";
+const OPERATOR_LOG: &str = "operator.log";
 /// What stands in the place of a secret.
 const LEFT_OUT: &str = "(redacted)";
 /// Words in the names of variables whose values are secrets.
 const SECRET: [&str; 6] = ["TOKEN", "PASSWORD", "PASSWD", "SECRET", "CREDENTIAL", "KEY"];
 /// Objects that the operator makes, but for the one with the admin token.
 const OBJECTS: &str = "statefulsets,pods,persistentvolumeclaims,services,configmaps,\
-                       poddisruptionbudgets,networkpolicies";
+                       poddisruptionbudgets,networkpolicies,jobs,cronjobs";
+/// Resources that name their cluster in the spec.
+const DEPENDENTS: [&str; 4] = ["kvusers", "kvbuckets", "kvbackups", "kvbackupschedules"];
 
 /// Arguments of `kubectl kvasir report`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The archive contains the KVCluster, its objects and events, each node's logs, status and
-metrics, and the operator's log. Secrets are not read, and variables with secret-like names are
-redacted. Review it before sharing: it includes names, addresses and your labels."
+    after_help = "The archive contains the KVCluster, its users, buckets, backups, objects and events, each
+node's logs, status and metrics, and the operator's log. Secrets are not read; token hashes and
+variables with secret-like names are redacted. Review it before sharing: it includes names,
+addresses and your labels."
 )]
 pub struct Report {
     /// Name of the KVCluster
@@ -98,19 +103,26 @@ impl Archive {
         cluster: Value,
     ) -> std::io::Result<Vec<String>> {
         let mut missing = Vec::new();
-        let namespace = cluster["metadata"]["namespace"].as_str().unwrap_or_default().to_owned();
+        let parts = of_the_cluster(name, cluster["status"]["operatorNamespace"].as_str());
         self.add("cluster.json", &readable(cluster))?;
         let pods = kubectl.pods(name).unwrap_or_default();
-        let of_nodes = pods.iter().flat_map(|pod| of_a_node(&namespace, pod));
-        let parts = of_the_cluster(name).into_iter().chain(of_nodes);
-        for Part { file, words, form } in parts {
+        // Of all objects that are collected before the events.
+        let mut names = BTreeSet::from([name.to_owned()]);
+        for Part { file, words, form } in parts.into_iter().chain(pods.iter().flat_map(of_a_node)) {
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
             let content = match form {
                 Form::Text => kubectl.answer(&words),
-                Form::Json => kubectl.json(&words).map(readable),
-                Form::Events => kubectl.json(&words).map(|all| events(&all, name)),
+                Form::Json => kubectl.json(&words).map(|mut all| {
+                    names.extend(keep_those_of(&mut all, name));
+                    readable(all)
+                }),
+                Form::Events => kubectl.json(&words).map(|all| events(&all, name, &names)),
+                Form::Admin => forward::block_on(forward::get(kubectl, words[0], words[1])),
             };
             match content {
+                Ok(content) if content.is_empty() && file == OPERATOR_LOG => missing.push(format!(
+                    "{file}: no operator pod was found; try: kubectl get pods -A {OPERATOR}"
+                )),
                 Ok(content) => self.add(&file, &content)?,
                 Err(failure) => missing.push(format!("{file}: {}", failure.message)),
             }
@@ -139,6 +151,8 @@ enum Form {
     Text,
     Json,
     Events,
+    /// The words are a pod, and a path on its admin port.
+    Admin,
 }
 
 impl Part {
@@ -148,18 +162,36 @@ impl Part {
     }
 }
 
-fn of_the_cluster(name: &str) -> Vec<Part> {
-    let operator = "--selector=app.kubernetes.io/name=kvasir-operator";
-    vec![
+fn of_the_cluster(name: &str, operator_namespace: Option<&str>) -> Vec<Part> {
+    let job_pods = format!("kvasir.dev/job-of={name}");
+    let mut log = vec!["logs", OPERATOR, "--prefix", LINES, BYTES];
+    log.extend(operator_namespace.into_iter().flat_map(|namespace| ["--namespace", namespace]));
+    let mut parts = vec![
         Part::new("objects.json", Form::Json, &["get", OBJECTS, "--selector", &selector(name)]),
+        Part::new("job-pods.json", Form::Json, &["get", "pods", "--selector", &job_pods]),
+    ];
+    parts.extend(DEPENDENTS.map(|kind| {
+        Part::new(format!("{kind}.json"), Form::Json, &["get", &format!("{kind}.kvasir.dev")])
+    }));
+    parts.extend([
         Part::new("events.txt", Form::Events, &["get", "events"]),
         Part::new("versions.json", Form::Json, &["version"]),
         Part::new("workers.txt", Form::Text, &["get", "nodes", "--output=wide"]),
-        Part::new("operator.log", Form::Text, &["logs", operator, "--prefix", LINES, BYTES]),
-    ]
+        Part::new(OPERATOR_LOG, Form::Text, &log),
+    ]);
+    parts
 }
 
-fn of_a_node(namespace: &str, pod: &Pod) -> Vec<Part> {
+/// Removes the items of a list that name another cluster, and returns the names of the rest.
+fn keep_those_of(list: &mut Value, cluster: &str) -> Vec<String> {
+    let Some(items) = list.get_mut("items").and_then(Value::as_array_mut) else {
+        return Vec::new();
+    };
+    items.retain(|item| item["spec"]["cluster"].as_str().is_none_or(|named| named == cluster));
+    items.iter().filter_map(|item| Some(item["metadata"]["name"].as_str()?.to_owned())).collect()
+}
+
+fn of_a_node(pod: &Pod) -> Vec<Part> {
     let name = &pod.name;
     let at = |file: &str| format!("nodes/{name}/{file}");
     let log = ["logs", name, "--container=kvasir", LINES, BYTES];
@@ -171,10 +203,7 @@ fn of_a_node(namespace: &str, pod: &Pod) -> Vec<Part> {
     if pod.runs {
         let status = ["exec", name, "--container=kvasir", "--", "/kvasir", "status", "-o", "json"];
         parts.push(Part::new(at("status.json"), Form::Text, &status));
-        // By way of the API server, which every user of kubectl reaches.
-        let metrics =
-            format!("/api/v1/namespaces/{namespace}/pods/{name}:{ADMIN_PORT}/proxy/metrics");
-        parts.push(Part::new(at("metrics.txt"), Form::Text, &["get", "--raw", &metrics]));
+        parts.push(Part::new(at("metrics.txt"), Form::Admin, &[name, "/metrics"]));
     }
     parts
 }
@@ -192,6 +221,9 @@ fn scrub(value: &mut Value) {
             fields.remove("managedFields");
             // It repeats the whole object, with whatever stands in it.
             fields.remove("kubectl.kubernetes.io/last-applied-configuration");
+            if let Some(hashes) = fields.get_mut("tokenHashes").and_then(Value::as_array_mut) {
+                hashes.fill(LEFT_OUT.into());
+            }
             let name = fields.get("name").and_then(Value::as_str).unwrap_or_default();
             let name = name.to_ascii_uppercase();
             if SECRET.iter().any(|word| name.contains(word)) && fields.contains_key("value") {
@@ -204,13 +236,13 @@ fn scrub(value: &mut Value) {
 }
 
 /// The events of a cluster and of what belongs to it, a line each, the oldest first.
-fn events(all: &Value, name: &str) -> Vec<u8> {
+fn events(all: &Value, name: &str, names: &BTreeSet<String>) -> Vec<u8> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let (own, data) = (format!("{name}-"), format!("data-{name}-"));
     let mut lines = Vec::new();
     for event in all["items"].as_array().into_iter().flatten() {
         let about = text(&event["involvedObject"]["name"]);
-        if about != name && !about.starts_with(&own) && !about.starts_with(&data) {
+        if !names.contains(&about) && !about.starts_with(&own) && !about.starts_with(&data) {
             continue;
         }
         let times = ["lastTimestamp", "eventTime", "firstTimestamp"].map(|at| text(&event[at]));

@@ -1,7 +1,8 @@
 //! The plugin beside a kubectl that notes what it is asked and answers from files.
 
 use std::fs;
-use std::io::Read;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
@@ -16,12 +17,13 @@ cd "$(dirname "$0")"
 echo "$*" >> asked
 for word; do
   case $word in
-    kvclusters.kvasir.dev|pods|events|statefulsets,*)
+    kv*.kvasir.dev|pods|events|statefulsets,*)
       [ -f "$word" ] || { echo "Error from server (NotFound): $word \"demo\" not found" >&2; exit 1; }
       exec cat "$word" ;;
     version) exec echo '{}' ;;
     nodes) echo 'Error from server (Forbidden): not for you' >&2; exit 1 ;;
     exec) exit 3 ;;
+    :9098) [ -f address ] || exit 0; echo "Forwarding from $(cat address) -> 9098"; exec sleep 60 ;;
     1:9098) exit 1 ;;
     2:9098) echo 'Forwarding from 127.0.0.1:2 -> 9098'; exit 1 ;;
   esac
@@ -117,7 +119,10 @@ fn where_no_node_runs_it_is_said_why() {
         (failure.exit, failure.to_string())
     };
     let (exit, said) = told(&[none.clone(), cluster(true)]);
-    assert!(exit == Exit::Unavailable && said.contains("kubectl kvasir wake demo"), "{said}");
+    assert!(
+        exit == Exit::Unavailable && said.contains("kubectl kvasir wake demo --namespace shop"),
+        "{said}"
+    );
     let (exit, said) = told(&[none.clone(), cluster(false)]);
     assert!(exit == Exit::Unavailable && said.contains("kubectl describe kvc demo"), "{said}");
     let (exit, said) = told(&[none]);
@@ -138,6 +143,12 @@ fn what_is_asked_of_a_cluster_reaches_kubectl() {
             r#"patch kvc demo --type=merge --patch {"spec":{"hibernated":true}}"#,
             r#"patch kvc demo --type=merge --patch {"spec":{"hibernated":false}}"#,
         ]
+    );
+    let hibernated = Fake::new(&[cluster(true)]);
+    let refused = hibernated.run(&["restart", "demo"]).unwrap_err();
+    assert!(
+        refused.message.contains("is hibernated") && hibernated.asked().len() == 1,
+        "{refused}"
     );
     let absent = Fake::new(&[]);
     assert_eq!(absent.run(&["restart", "demo"]).unwrap_err().exit, Exit::NotFound);
@@ -166,18 +177,46 @@ fn unpacked(path: &Path) -> Vec<(String, String)> {
     archive.entries().unwrap().map(read).collect()
 }
 
+/// Answers one HTTP request on loopback, and returns its address.
+fn serve_once(body: &'static str) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+        write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
+    });
+    address
+}
+
+#[test]
+fn a_report_lists_the_log_of_an_operator_that_is_not_found_as_missing() {
+    let fake = Fake::new(&[cluster(false)]);
+    fs::write(fake.dir.path().join("kubectl"), FAKE.replace("echo said", "")).unwrap();
+    let file = fake.dir.path().join("report.tar.gz");
+    fake.run(&["report", "demo", "--file", file.to_str().unwrap()]).unwrap();
+    let (_, missing) = unpacked(&file).pop().unwrap();
+    assert!(missing.contains("operator.log: no operator pod was found"), "{missing}");
+}
+
 #[test]
 fn a_report_has_what_can_be_had_and_no_secrets() {
     let event = |name: &str| json!({"involvedObject": {"name": name}, "message": name});
     let pods = json!({"items": [pod("demo-a-0", "True")]});
     let objects = "statefulsets,pods,persistentvolumeclaims,services,configmaps,\
-                   poddisruptionbudgets,networkpolicies";
+                   poddisruptionbudgets,networkpolicies,jobs,cronjobs";
+    let user = |name, cluster| json!({"metadata": {"name": name}, "spec": {"cluster": cluster}, "status": {"tokenHashes": ["hush"]}});
     let fake = Fake::new(&[
-        cluster(false),
+        ("kvclusters.kvasir.dev", json!({"status": {"operatorNamespace": "system"}})),
+        ("kvusers.kvasir.dev", json!({"items": [user("web", "demo"), user("other", "second")]})),
         ("pods", pods.clone()),
         (objects, pods),
-        ("events", json!({"items": [event("demo-a-0"), event("other"), event("data-demo-a-0")]})),
+        (
+            "events",
+            json!({"items": [event("demo-a-0"), event("other"), event("data-demo-a-0"), event("web")]}),
+        ),
     ]);
+    fs::write(fake.dir.path().join("address"), serve_once("kvasir_up 1\n")).unwrap();
     let file = fake.dir.path().join("report.tar.gz");
     let words = ["report", "demo", "--file", file.to_str().unwrap()];
     fake.run(&words).unwrap();
@@ -191,13 +230,14 @@ fn a_report_has_what_can_be_had_and_no_secrets() {
     assert!(objects.contains("(redacted)") && objects.contains("ZONE"), "{objects}");
     assert!(parts.iter().all(|(_, text)| !text.contains("hush") && !text.contains("managed")));
     let events = part("events.txt");
-    assert!(events.lines().count() == 2 && !events.contains("other"), "{events}");
+    assert!(events.lines().count() == 3 && !events.contains("other"), "{events}");
     assert_eq!((part("nodes/demo-a-0/log.txt"), part("operator.log")), ("said\n", "said\n"));
     part("nodes/demo-a-0/log-before-restart.txt");
-    part("nodes/demo-a-0/metrics.txt");
-    let metrics =
-        "--namespace shop get --raw /api/v1/namespaces/shop/pods/demo-a-0:9098/proxy/metrics";
-    assert!(fake.asked().iter().any(|asked| asked == metrics), "a node refuses other queries");
+    assert_eq!(part("nodes/demo-a-0/metrics.txt"), "kvasir_up 1\n");
+    assert!(part("kvusers.json").contains("web") && !part("kvusers.json").contains("other"));
+    let is_in_system =
+        |asked: &String| asked.starts_with("logs") && asked.ends_with("--namespace system");
+    assert!(fake.asked().iter().any(is_in_system), "{:?}", fake.asked());
     let missing = part("missing.txt");
     assert!(missing.contains("workers.txt") && missing.contains("Forbidden"), "{missing}");
     assert!(missing.contains("nodes/demo-a-0/status.json"), "{missing}");

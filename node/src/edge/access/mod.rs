@@ -361,7 +361,9 @@ fn lacking(known: &Known, what: &str) -> Refusal {
         _ => (Reason::NotAllowed, format!("{} lacks {what}", known.user.name)),
     };
     let hint = match reason {
-        Reason::NotAllowed => "grant the permission in the access file on every node",
+        Reason::NotAllowed => {
+            "grant the permission in the user's KVUser, or else in the access file of every node"
+        }
         _ => hint,
     };
     Refusal::new(reason, detail, hint)
