@@ -169,7 +169,9 @@ spec:
                 type: string
               conditions:
                 default: []
-                description: The conditions `Complete` and `Failed`, with the same meaning as for a Job.
+                description: |-
+                  The conditions `Complete` and `Failed`, with the same meaning as for a Job. `Ready` and `Stalled` repeat
+                  them for Helm and Flux.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API

@@ -82,6 +82,45 @@ spec:
                   type: object
                 maxItems: 256
                 type: array
+              secretMetadata:
+                default:
+                  annotations: {}
+                  labels: {}
+                description: >-
+                  Labels and annotations of the connection Secret, such as those of a tool that
+                  copies it to other namespaces.
+                properties:
+                  annotations:
+                    additionalProperties:
+                      type: string
+                    default: {}
+                    description: Annotations to add.
+                    maxProperties: 32
+                    type: object
+                    x-kubernetes-validations:
+                    - message: >-
+                        a key must be a name of up to 63 letters, digits, -, _ and ., with an optional
+                        prefix such as example.org/
+                      rule: >-
+                        self.all(key,
+                        key.matches('^([A-Za-z0-9]([-A-Za-z0-9]*[A-Za-z0-9])?([.][A-Za-z0-9]([-A-Za-z0-9]*[A-Za-z0-9])?)*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                  labels:
+                    additionalProperties:
+                      maxLength: 63
+                      pattern: ^([A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?)?$
+                      type: string
+                    default: {}
+                    description: Labels to add. The operator's own labels cannot be overridden.
+                    maxProperties: 32
+                    type: object
+                    x-kubernetes-validations:
+                    - message: >-
+                        a key must be a name of up to 63 letters, digits, -, _ and ., with an optional
+                        prefix such as example.org/
+                      rule: >-
+                        self.all(key,
+                        key.matches('^([a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                type: object
               secretName:
                 description: >-
                   Name of the connection Secret. Defaults to the user's name followed by
@@ -98,21 +137,45 @@ spec:
                 properties:
                   overlapSeconds:
                     default: 86400
-                    description: >-
-                      Seconds for which a replaced token stays valid. Also applies to tokens replaced
-                      earlier, so 0 revokes them.
+                    description: |-
+                      Seconds for which a replaced token stays valid. Also applies to tokens replaced earlier. With 0, a token
+                      is revoked at once, before its successor is ready.
                     format: int64
                     maximum: 31536000.0
                     minimum: 0.0
                     type: integer
                   revision:
                     default: 0
-                    description: >-
-                      Changing this number rotates the token. The connection Secret gets the new one
-                      once the nodes accept it.
+                    description: |-
+                      Raising this number rotates the token. The connection Secret gets the new one once the nodes accept it.
+                      Lowering it, as a rollback does, keeps the token.
                     format: int32
                     minimum: 0.0
                     type: integer
+                type: object
+              tokenFrom:
+                description: >-
+                  Take the token from an existing Secret instead of generating it. A new value
+                  there rotates the token.
+                properties:
+                  key:
+                    default: token
+                    description: |-
+                      Key of the value: a whole token, or a random password of 20 to 256 printable ASCII characters without spaces
+                      or dots, which becomes the token `kv1.USER.PASSWORD`.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                  secretName:
+                    description: >-
+                      Name of the Secret, in the same namespace. It needs the label
+                      `kvasir.dev/token-of` with the user's name.
+                    maxLength: 253
+                    minLength: 1
+                    pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                    type: string
+                required:
+                - secretName
                 type: object
             required:
             - cluster
@@ -125,14 +188,22 @@ spec:
               rule: >-
                 has(self.secretName) == has(oldSelf.secretName) && (!has(self.secretName) ||
                 self.secretName == oldSelf.secretName)
+            - message: "token.revision has no effect with tokenFrom: to rotate the token, change that Secret"
+              rule: "!has(self.tokenFrom) || self.token.revision <= oldSelf.token.revision"
           status:
             default:
               observedGeneration: -1
             description: Observed state of the user.
             properties:
+              clusterID:
+                description: ID of the cluster for which the connection Secret was last ready.
+                maxLength: 36
+                type: string
               conditions:
                 default: []
-                description: "The condition `Ready`: the nodes enforce this spec, and the connection Secret is up to date."
+                description: |-
+                  The condition `Ready`: the nodes enforce this spec, and the connection Secret is up to date. `Stalled`
+                  appears if the spec must change, and `Hibernated` replaces `Ready` while a change waits for a hibernated cluster.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API

@@ -3,8 +3,8 @@ name: ""
 labels: {}
 annotations: {}
 
-# Keep the KVCluster when this release is uninstalled. Its volumes are kept in any case, unless
-# spec.storage.retention says otherwise.
+# Keep the KVCluster when this release is uninstalled, or Argo CD or Flux would prune it. Its volumes are kept in any
+# case, unless spec.storage.retention says otherwise.
 keep: false
 
 # Set to true to require TLS and tokens from clients, open the Redis port, and create the KVUser NAME-app with the
@@ -12,7 +12,8 @@ keep: false
 # but opening the cluster also takes spec.unauthenticated=true.
 secure: null
 
-# `grants` and `token` of that KVUser. By default it may read and write all buckets. An upgrade keeps what it omits.
+# `grants`, `token`, `tokenFrom` and `secretMetadata` of that KVUser. By default it may read and write all buckets.
+# An upgrade that omits `grants` or `token` keeps them.
 app: {}
 
 # The KVCluster spec; `kubectl explain kvcluster.spec` lists the fields. Keep your values in a file and pass it to

@@ -12,7 +12,7 @@ crds:
   install: true
   # Take over CRDs installed by another release or kubectl. Requires Helm's --take-ownership.
   adopt: false
-  # Keep the CRDs, and therefore every KVCluster, when this release is uninstalled.
+  # Keep the CRDs, and therefore every KVCluster, when this release is uninstalled or pruned.
   keep: true
 
 # Manage KVClusters in all namespaces, using a ClusterRole. If false, only in the release's namespace, using a Role.
@@ -20,6 +20,10 @@ allNamespaces: false
 
 # Number of operator pods. One is elected leader; the others stand by.
 replicas: 1
+
+# A PodDisruptionBudget that lets one operator pod be evicted at a time; useful with several replicas.
+disruptionBudget:
+  enabled: false
 
 # Log filter, such as `info` or `info,kvasir_operator=debug`. Logs are JSON.
 logFilter: info

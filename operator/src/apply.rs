@@ -7,8 +7,10 @@
 mod buckets;
 mod certify;
 mod jobs;
+mod metadata;
 mod secrets;
 mod status;
+mod volumes;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -180,8 +182,8 @@ impl Hands {
             Step::WriteAccess { secret, instead_of, data } => {
                 self.put_secret((secret, instead_of), data.clone(), &words).await
             }
-            Step::OwnSecret { name, uid, owned } => {
-                self.own_secret(cluster, (name, uid), *owned, &words).await
+            Step::SetMetadata { object, uid, patch } => {
+                self.set_metadata(cluster, (object, uid), patch, &words).await
             }
             Step::Delete { object, uid } => self.delete(cluster, object, uid, &words).await,
             Step::CreateJob(job) => self.create_job(job, &words).await,
@@ -490,47 +492,6 @@ impl Hands {
         let api = self.kind(cluster, &object.kind)?;
         let deleted = api.delete(&object.name, &only(uid)).await.map(drop);
         gone_is_fine(deleted, words, &object.name)
-    }
-
-    async fn grow(
-        &self,
-        cluster: &KVCluster,
-        (name, uid): (&str, &str),
-        size: &str,
-        words: &str,
-    ) -> Result<(), ApplyError> {
-        let grown = json!({"resources": {"requests": {"storage": size}}});
-        let patch = json!({"metadata": {"uid": uid}, "spec": grown});
-        let done = self.claim(cluster, name, "size", patch, words).await;
-        done.map_err(|error| match error {
-            ApplyError::Refused { why, .. } | ApplyError::Api { why, .. } => {
-                ApplyError::NotGrown { volume: name.to_owned(), why }
-            }
-            other => other,
-        })
-    }
-
-    /// Applies one field of a claim, under a manager of its own: what it leaves out goes.
-    async fn claim(
-        &self,
-        cluster: &KVCluster,
-        name: &str,
-        part: &str,
-        mut patch: Value,
-        words: &str,
-    ) -> Result<(), ApplyError> {
-        patch["apiVersion"] = json!("v1");
-        patch["kind"] = json!("PersistentVolumeClaim");
-        let params = PatchParams::apply(&format!("{}-{part}", names::MANAGER)).force();
-        let claims: Api<PersistentVolumeClaim> = self.api(cluster);
-        // Apply makes what is not there: a claim without a pod must not come back.
-        let read = claims.get_opt(name).await.map_err(|error| of(error, words, name))?;
-        let uid = patch["metadata"]["uid"].as_str();
-        if read.is_none_or(|claim| claim.uid().as_deref() != uid) {
-            return Err(ApplyError::Changed(format!("PVC {name}")));
-        }
-        let applied = claims.patch(name, &params, &Patch::Apply(&patch)).await;
-        applied.map(drop).map_err(|error| of(error, words, name))
     }
 }
 

@@ -12,6 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
 use kvasir_certificates::{Authority, Certificate, Cluster, DAYS, Holder, Refusal};
 use kvasir_core::admin_api::TlsStatus;
+use serde_json::{Value, json};
 
 use crate::crd::{KVCluster, TlsLevel, TlsLevels};
 
@@ -48,6 +49,22 @@ pub struct Held<T> {
     pub metadata: ObjectMeta,
     /// What it holds; none where that cannot be read.
     pub content: Option<T>,
+}
+
+impl<T> Held<T> {
+    /// The object, without its data.
+    pub fn object(&self) -> Value {
+        json!({"kind": "Secret", "metadata": self.metadata})
+    }
+
+    /// What to write new data into: `new` if the Secret does not exist. Otherwise its metadata stays
+    /// as it is, so that no label of the spec can make the write fail.
+    pub fn or_new(&self, mut new: Value) -> Value {
+        if !self.version.is_empty() {
+            new["metadata"] = json!(self.metadata);
+        }
+        new
+    }
 }
 
 /// Where the certificate of the nodes comes from.

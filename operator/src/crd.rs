@@ -8,6 +8,16 @@
 //! Invariants: a field stands here only if its effect is built. Every list and string is bounded,
 //! or the API server would refuse the rules for their cost. Free-form parts (`config`,
 //! `podTemplate`) are kept as they are given and judged by [`crate::render`] instead.
+//!
+//! New versions add fields, so do not spell out a whole struct. Each has a `Default` with the API
+//! server's defaults and empty required fields, except [`Operation`], which has a constructor:
+//!
+//! ```
+//! use kvasir_operator::crd::{KVUser, KVUserSpec};
+//!
+//! let user = KVUser::new("shop", KVUserSpec { cluster: "demo".into(), ..Default::default() });
+//! assert_eq!(user.spec.token.overlap_seconds, 86_400);
+//! ```
 
 mod backup;
 mod bucket;
@@ -36,7 +46,7 @@ pub use bucket::{
     KVBucketStatus,
 };
 pub use destination::{Place, S3Place, VolumePlace};
-pub use objects::{ClientService, ObjectMetadata, ServiceType};
+pub use objects::{ClientService, DisruptionBudget, ObjectMetadata, ServiceType};
 pub use placement::{
     DEFAULT_RACK, DatacenterFactor, Rack, RackStorage, Replication, Ring, Topology, USUAL_WEIGHT,
 };
@@ -57,7 +67,7 @@ pub use status::{
     RingStatus, condition,
 };
 pub use storage::{Keep, Retention, Storage};
-pub use user::{Grant, KVUser, KVUserSpec, KVUserStatus, Permission, TokenSpec};
+pub use user::{Grant, KVUser, KVUserSpec, KVUserStatus, Permission, TokenSource, TokenSpec};
 
 /// Desired state of a Kvasir cluster. Each node is a pod, and each rack a StatefulSet.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
@@ -207,8 +217,8 @@ pub struct KVClusterSpec {
     #[serde(default = "pods::yes")]
     pub fixed_user: bool,
 
-    /// Labels and annotations for all objects created for the cluster, except PVCs. Changing them starts a rolling
-    /// restart.
+    /// Labels and annotations for all objects created for the cluster, except PVCs, which have `storage.metadata`.
+    /// Changing them starts a rolling restart.
     #[serde(default)]
     pub object_metadata: ObjectMetadata,
 
@@ -224,6 +234,10 @@ pub struct KVClusterSpec {
     /// How pods are replaced when their template changes, and after `kubectl rollout restart` of a StatefulSet.
     #[serde(default)]
     pub update_strategy: UpdateStrategy,
+
+    /// The PodDisruptionBudget, which limits evictions such as those of `kubectl drain`.
+    #[serde(default)]
+    pub disruption_budget: DisruptionBudget,
 
     /// Seconds allowed for a node to shut down: it stops accepting requests, finishes those in flight and closes
     /// its store.
@@ -274,6 +288,43 @@ pub struct KVClusterSpec {
     /// makes no other changes to the cluster.
     #[serde(default)]
     pub paused: bool,
+}
+
+impl Default for KVClusterSpec {
+    fn default() -> Self {
+        Self {
+            nodes: 0,
+            cluster_name: String::new(),
+            image: String::new(),
+            image_pull_policy: PullPolicy::default(),
+            image_pull_secrets: Vec::new(),
+            replication: Replication::default(),
+            ring: Ring::default(),
+            topology: Topology::default(),
+            storage: Storage::default(),
+            resources: Resources::default(),
+            config: FreeForm::default(),
+            pod_template: FreeForm::default(),
+            fixed_user: pods::yes(),
+            object_metadata: ObjectMetadata::default(),
+            service_account_name: None,
+            client_service: ClientService::default(),
+            update_strategy: UpdateStrategy::default(),
+            disruption_budget: DisruptionBudget::default(),
+            termination_grace_period_seconds: pods::default_grace(),
+            repair: RepairSpec::default(),
+            monitoring: Monitoring::default(),
+            network_policy: NetworkPolicySpec::default(),
+            tls: None,
+            access: None,
+            unauthenticated: false,
+            jobs: Jobs::default(),
+            restart_revision: 0,
+            restore_from: None,
+            hibernated: false,
+            paused: false,
+        }
+    }
 }
 
 /// All CustomResourceDefinitions. A field that is left out is absent, never null: rules ask with

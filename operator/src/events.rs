@@ -77,6 +77,8 @@ pub fn changes(old: &[Condition], new: &[Condition]) -> Vec<Note> {
             is_bad(&current.type_, &current.status) && current.reason != condition::HIBERNATED;
         // A condition that is well from its first moment is no news.
         let news = was.is_some() || bad || current.type_ == condition::INITIALIZED;
+        // It only repeats another condition.
+        let news = news && current.type_ != condition::STALLED;
         if !same && news && current.status != "Unknown" {
             let text = match current.message.is_empty() {
                 true => format!("{} is {}", current.type_, current.status),

@@ -2,7 +2,7 @@
 //!
 //! No label names a cluster or a node: a person with a thousand clusters must not get a thousand
 //! series from each. What a cluster is like stands in its conditions and in its nodes' metrics. Only a
-//! `KVBackupSchedule` and an invalid access file have series of their own, since no node knows of them.
+//! `KVBackupSchedule` and trouble with the access file have series of their own, since no node knows of them.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -29,6 +29,7 @@ pub struct Metrics {
     backup_success: IntGaugeVec,
     backup_overdue: IntGaugeVec,
     access_invalid: IntGaugeVec,
+    revocation_pending: IntGaugeVec,
     /// The labels of each schedule, by its namespace and name.
     schedules: Mutex<HashMap<(String, String), [String; 2]>>,
     last_pass: Mutex<Option<Instant>>,
@@ -98,6 +99,11 @@ impl Metrics {
                 "1 while a cluster's access file cannot be used; otherwise absent.",
                 &["kvcluster"],
             )?,
+            revocation_pending: gauges(
+                "kvasir_operator_revocation_pending_seconds",
+                "Time since access was taken away that a node may still grant; otherwise absent.",
+                &["kvcluster"],
+            )?,
             schedules: Mutex::default(),
             last_pass: Mutex::new(None),
             registry,
@@ -144,14 +150,22 @@ impl Metrics {
         }
     }
 
-    /// Whether changes to a cluster's users are being ignored.
-    pub fn set_access_invalid(&self, namespace: &str, cluster: &str, is_invalid: bool) {
+    /// Whether changes to a cluster's users are being ignored, and for how many seconds a revocation has been pending.
+    pub fn set_access(
+        &self,
+        namespace: &str,
+        cluster: &str,
+        is_invalid: bool,
+        pending: Option<i64>,
+    ) {
         let labels = [format!("{namespace}/{cluster}")];
-        if is_invalid {
-            self.access_invalid.with_label_values(&labels).set(1);
-        } else {
-            // Usually there is no such series.
-            drop(self.access_invalid.remove_label_values(&labels));
+        let invalid = (&self.access_invalid, is_invalid.then_some(1));
+        for (gauge, value) in [invalid, (&self.revocation_pending, pending)] {
+            match value {
+                Some(value) => gauge.with_label_values(&labels).set(value),
+                // Usually there is no such series.
+                None => drop(gauge.remove_label_values(&labels)),
+            }
         }
     }
 
@@ -203,7 +217,7 @@ mod tests {
         let metrics = Metrics::new().unwrap();
         metrics.passed(Duration::from_millis(5), None);
         metrics.took("Apply", Some("Changed"));
-        metrics.set_access_invalid("ns", "demo", true);
+        metrics.set_access("ns", "demo", true, Some(1));
         metrics.set_schedule(("ns", "nightly"), "demo", Some(7), true);
         let page = metrics.page().unwrap();
         let list = include_str!("../../docs/reference/operator-metrics.md");

@@ -9,6 +9,7 @@ mod certificates;
 pub mod jobs;
 mod lost_workers;
 pub mod nodes;
+pub mod operators;
 pub mod secrets;
 mod warnings;
 
@@ -20,8 +21,9 @@ use k8s_openapi::api::core::v1::{ContainerState, PersistentVolumeClaim, Pod, Pod
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ListParams};
 use kube::{Client, Resource, ResourceExt};
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use crate::access::AccessSeen;
 use crate::crd::{KVCluster, TlsSpec};
 use crate::node_admin::NodeAdmin;
 use crate::render::compare::is_ours;
@@ -42,7 +44,7 @@ pub struct Eyes<'a> {
     pub surroundings: &'a Surroundings,
 }
 
-/// The snapshot of a cluster that was just read.
+/// The snapshot of a cluster that was just read, with its access file.
 ///
 /// # Errors
 /// A list that the API server did not answer: without it nothing is planned. A node that does not
@@ -50,6 +52,7 @@ pub struct Eyes<'a> {
 pub async fn observe(
     eyes: Eyes<'_>,
     cluster: KVCluster,
+    access: Option<AccessSeen>,
     now: Timestamp,
     failures: Vec<Failure>,
 ) -> Result<Snapshot, kube::Error> {
@@ -81,7 +84,6 @@ pub async fn observe(
     let certificates = certificates::seen(eyes.client, &cluster).await?;
     let restore = jobs::restore(eyes.client, &cluster).await?;
     let gone_workers = lost_workers::workers(eyes.client, &cluster, &seen, &volumes).await?;
-    let access = access::seen(eyes.client, &cluster).await?;
     let blocked = warnings::blocked(eyes.client, &namespace, &sets, &seen).await;
     let pods = nodes::ask_all(&eyes, &cluster, access.as_ref(), seen).await?;
     Ok(Snapshot {
@@ -238,6 +240,7 @@ fn volume(cluster: &KVCluster, claim: &PersistentVolumeClaim) -> VolumeSeen {
         bound_to: spec.and_then(|spec| spec.volume_name.clone()).unwrap_or_default(),
         capacity: capacity.and_then(|map| map.get("storage")).cloned(),
         resize: resize.collect::<Vec<_>>().join("; "),
+        metadata: json!({"metadata": {"labels": claim.labels(), "annotations": claim.annotations()}}),
         owned: claim.owner_references().iter().any(|owner| owner.uid == uid),
         deleting: goes || claim.metadata.deletion_timestamp.is_some(),
     }

@@ -1,6 +1,6 @@
 //! One reconciliation pass over a cluster: read, observe, plan, write the status, apply the steps, publish events.
 //! Safety depends on this order: the journal in the status is written first, conditional on the version that was
-//! read, so only one of two concurrent operators proceeds.
+//! read, so only one of two concurrent operators proceeds. Only the access file comes before all of that.
 //!
 //! A pass is stateless. The next one picks up unfinished work.
 
@@ -20,16 +20,19 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
+use crate::access::AccessSeen;
 use crate::apply::{ApplyError, Hands};
 use crate::crd::KVCluster;
 use crate::events;
 use crate::metrics::Metrics;
-use crate::observe::{Eyes, answered, observe};
+use crate::observe::{Eyes, answered, observe, operators};
 use crate::plan::{Plan, Step, access, plan};
 use crate::snapshot::{Failure, Surroundings};
 
 /// How old a look at the cluster may be for another step to be taken on it.
 const FRESH: Duration = Duration::from_secs(60);
+/// How soon a cluster is checked again while another operator manages it.
+const STANDBY: Duration = Duration::from_secs(30);
 /// Longest that an event may take: what it says stands in a condition too.
 const TOLD: Duration = Duration::from_secs(5);
 
@@ -96,9 +99,15 @@ impl Operator {
         failures: Vec<Failure>,
     ) -> Result<Option<Duration>, PassError> {
         let Some(mut cluster) = self.read::<KVCluster>(namespace, name).await? else {
-            self.metrics.set_access_invalid(namespace, name, false);
+            self.metrics.set_access(namespace, name, false, None);
             return Ok(None);
         };
+        let own = &self.surroundings.operator_namespace;
+        if let Some(other) = operators::preferred(&self.hands.client, &cluster, own).await? {
+            tracing::info!(other, "the operator in another namespace manages this cluster");
+            self.metrics.set_access(namespace, name, false, None);
+            return Ok(Some(STANDBY));
+        }
         cluster.metadata.managed_fields = None;
         let before: Vec<String> = failures.iter().map(|failure| failure.reason.clone()).collect();
         let eyes = Eyes {
@@ -106,18 +115,56 @@ impl Operator {
             nodes: &self.hands.nodes,
             surroundings: &self.surroundings,
         };
-        let seen = observe(eyes, cluster, (self.clock)(), failures).await?;
+        let (users, unwritten) = self.update_access(&cluster).await?;
+        let seen = observe(eyes, cluster, users, (self.clock)(), failures).await?;
         let looked = Instant::now();
         let planned = plan(&seen);
-        self.metrics.set_access_invalid(namespace, name, access::refusal(&seen).is_some());
+        let pending = access::pending_revocation(&seen);
+        let pending = pending.map(|pending| seen.now.duration_since(pending.since).as_secs());
+        self.metrics.set_access(namespace, name, access::refusal(&seen).is_some(), pending);
         let cluster = self.record(seen.cluster, &planned).await?;
-        let done = self.take_all(&cluster, &planned.steps, looked).await;
+        let done = self.take_all(&cluster, &planned.steps, looked, unwritten).await;
         if let Err(PassError::Steps(failures)) = &done {
             let news = failures.iter().filter(|failure| !before.contains(&failure.reason));
             let notes = news.map(|it| events::Note::failed(&it.reason, &it.message));
             self.say(&cluster, &notes.collect::<Vec<_>>()).await;
         }
         done.map(|()| Some(planned.requeue))
+    }
+
+    /// Writes the access file if it is out of date. Returns it as it is then, and why the write failed. The write is
+    /// conditional on the Secret's version, so it needs no journal.
+    async fn update_access(
+        &self,
+        cluster: &KVCluster,
+    ) -> Result<(Option<AccessSeen>, Option<Failure>), PassError> {
+        let read = || crate::observe::access::seen(&self.hands.client, cluster);
+        let seen = read().await?;
+        let step = seen.as_ref().and_then(|seen| access::step(cluster, seen, (self.clock)()));
+        let Some(step) = step else { return Ok((seen, None)) };
+        Ok(match self.take(cluster, &step).await? {
+            Ok(()) => (read().await?, None),
+            Err(error) => (seen, Some(error.failure(&step, cluster.metadata.generation))),
+        })
+    }
+
+    /// Takes and counts a step, unless the lease is lost.
+    async fn take(
+        &self,
+        cluster: &KVCluster,
+        step: &Step,
+    ) -> Result<Result<(), ApplyError>, PassError> {
+        self.allowed()?;
+        let taken = self.hands.take(cluster, step).await;
+        self.metrics.took(step.name(), taken.as_ref().err().map(ApplyError::reason));
+        Ok(taken.inspect(|()| tracing::info!(step = %step.words(), "done")))
+    }
+
+    /// Whether a cluster, and so all that refers to it, is managed by another operator.
+    fn is_managed_elsewhere(&self, cluster: Option<&KVCluster>) -> bool {
+        let status = cluster.and_then(|cluster| cluster.status.as_ref());
+        let recorded = status.map_or("", |status| &status.operator_namespace);
+        !recorded.is_empty() && recorded != self.surroundings.operator_namespace
     }
 
     /// Writes the status if it says something new, and tells what changed.
@@ -140,13 +187,11 @@ impl Operator {
         cluster: &KVCluster,
         steps: &[Step],
         looked: Instant,
+        earlier: Option<Failure>,
     ) -> Result<(), PassError> {
-        // The planner plans nothing else for a paused cluster; this is the second lock on that door.
-        let steps = steps
-            .iter()
-            .filter(|step| !cluster.spec.paused || matches!(step, Step::WriteAccess { .. }))
-            .collect::<Vec<_>>();
-        let mut failures = Vec::new();
+        // The planner plans nothing for a paused cluster; this is a second safeguard.
+        let steps = steps.iter().filter(|_| !cluster.spec.paused);
+        let mut failures = Vec::from_iter(earlier);
         // Whether something is missing without which no pod starts.
         let mut bare = false;
         for step in steps {
@@ -157,20 +202,13 @@ impl Operator {
                 tracing::warn!(next = %step.words(), "the observed state is too old: reconciling again");
                 break;
             }
-            self.allowed()?;
-            let words = step.words();
-            let taken = self.hands.take(cluster, step).await;
-            self.metrics.took(step.name(), taken.as_ref().err().map(ApplyError::reason));
-            match taken {
-                Ok(()) => tracing::info!(step = %words, "done"),
-                Err(error) => {
-                    let failure = error.failure(step, cluster.metadata.generation);
-                    let goes_on = failure.aside;
-                    failures.push(failure);
-                    bare |= step.is_mounted() && !matches!(error, ApplyError::NameTaken(_));
-                    if !goes_on {
-                        break;
-                    }
+            if let Err(error) = self.take(cluster, step).await? {
+                let failure = error.failure(step, cluster.metadata.generation);
+                let goes_on = failure.aside;
+                failures.push(failure);
+                bare |= step.is_mounted() && !matches!(error, ApplyError::NameTaken(_));
+                if !goes_on {
+                    break;
                 }
             }
         }

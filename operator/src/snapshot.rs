@@ -205,6 +205,8 @@ pub struct VolumeSeen {
     pub capacity: Option<Quantity>,
     /// What its conditions say about making it larger; empty while they say nothing.
     pub resize: String,
+    /// An object with its labels and annotations.
+    pub metadata: Value,
     /// Whether it is deleted together with this `KVCluster` (an owner reference by UID).
     pub owned: bool,
     /// Whether it is being deleted, or will be since it belongs to another `KVCluster`.

@@ -18,3 +18,10 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- define "kvasir-cluster.series" -}}
 namespace={{ .Release.Namespace | quote }},kvasir_dev_cluster={{ include "kvasir-cluster.name" . | quote }}
 {{- end -}}
+
+{{/* Annotations that keep Helm, Argo CD and Flux from deleting an object. */}}
+{{- define "kvasir-cluster.keep" -}}
+helm.sh/resource-policy: keep
+argocd.argoproj.io/sync-options: Prune=false,Delete=false
+kustomize.toolkit.fluxcd.io/prune: disabled
+{{- end -}}

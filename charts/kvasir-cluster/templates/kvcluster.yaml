@@ -15,10 +15,8 @@ metadata:
     {{- if $effective.secure }}
     kvasir.dev/values-secure: "true"
     {{- end }}
-    {{- if .Values.keep }}
-    helm.sh/resource-policy: keep
-    {{- end }}
-    {{- with .Values.annotations }}
+    {{- $keep := ternary (include "kvasir-cluster.keep" . | fromYaml) dict (eq true .Values.keep) }}
+    {{- with merge dict (.Values.annotations | default dict) $keep }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:

@@ -3,9 +3,25 @@
 {{- if $effective.secure }}
 {{- $user := printf "%s-app" $name }}
 {{- /* An upgrade that omits these must neither widen the grants nor rotate the token. */}}
-{{- $there := dict }}
+{{- $live := dict }}
 {{- if $effective.wasSecure }}
-{{- $there = dig "spec" dict (lookup "kvasir.dev/v1alpha1" "KVUser" .Release.Namespace $user) }}
+{{- $live = lookup "kvasir.dev/v1alpha1" "KVUser" .Release.Namespace $user }}
+{{- end }}
+{{- $there := dig "spec" dict $live }}
+{{- /* Only what earlier values set is kept. A default, or a field that `kubectl patch` set, stays out of the release:
+       a rollback would revert it, or fail with a conflict. */}}
+{{- $token := dict }}
+{{- range $field, $default := dict "revision" 0 "overlapSeconds" 86400 }}
+{{- $value := dig "token" $field $default $there | int }}
+{{- $isOurs := ne $value $default }}
+{{- range dig "metadata" "managedFields" list $live }}
+{{- if and (hasKey (dig "fieldsV1" "f:spec" "f:token" dict .) (print "f:" $field)) (not (hasPrefix "helm" .manager)) }}
+{{- $isOurs = false }}
+{{- end }}
+{{- end }}
+{{- if $isOurs }}
+{{- $_ := set $token $field $value }}
+{{- end }}
 {{- end }}
 {{- $app := .Values.app | default dict }}
 {{- $all := list (dict "bucket" "*" "may" (list "read" "write")) }}
@@ -18,15 +34,18 @@ metadata:
     {{- include "kvasir-cluster.labels" . | nindent 4 }}
   {{- if .Values.keep }}
   annotations:
-    helm.sh/resource-policy: keep
+    {{- include "kvasir-cluster.keep" . | nindent 4 }}
   {{- end }}
 spec:
   cluster: {{ $name }}
   secretName: {{ $user }}
   grants:
     {{- dig "grants" (dig "grants" $all $there) $app | toYaml | nindent 4 }}
-  {{- with mergeOverwrite (dig "token" dict $there) (dig "token" dict $app) }}
+  {{- with mergeOverwrite $token (dig "token" dict $app) }}
   token:
     {{- toYaml . | nindent 4 }}
+  {{- end }}
+  {{- with pick $app "tokenFrom" "secretMetadata" }}
+  {{- toYaml . | nindent 2 }}
   {{- end }}
 {{- end }}

@@ -277,6 +277,16 @@ spec:
           annotations:
             summary: 'changes to the users of {{ $cluster }} are not applied'
             description: 'Removed users keep their access. The Degraded condition of the KVCluster names the error.'
+        - alert: KvasirRevocationPending
+          expr: |-
+            max(kvasir_operator_revocation_pending_seconds{kvcluster={{ $cluster | quote }}}) > 180
+          for: 1m
+          labels:
+            severity: critical
+            cluster: {{ $cluster | quote }}
+          annotations:
+            summary: 'a node of {{ $cluster }} may still grant access that was revoked'
+            description: 'The RevocationPending condition of the KVCluster names the node or the error.'
         - alert: KvasirBackupOverdue
           expr: |-
             max by (schedule) (kvasir_operator_backup_overdue{kvcluster={{ $cluster | quote }}}) > 0

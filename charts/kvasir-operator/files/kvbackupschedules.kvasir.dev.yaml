@@ -200,9 +200,9 @@ spec:
             properties:
               conditions:
                 default: []
-                description: >-
-                  The conditions `Valid`, `BackupOverdue` and `Degraded`, which is true while a
-                  backup cannot start.
+                description: |-
+                  The conditions `Ready`, `Stalled`, `Valid`, `BackupOverdue` and `Degraded`, which is true while a backup
+                  cannot start.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API

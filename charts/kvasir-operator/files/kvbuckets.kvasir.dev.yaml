@@ -53,13 +53,15 @@ spec:
             properties:
               atomic:
                 description: |-
-                  Which writes are linearizable, and so need a majority of the key's owners. If unset, the bucket keeps its setting: at first
-                  `conditional`, or `off` in a cluster that was upgraded from 0.6.
+                  Which writes are linearizable, and so need a majority of the key's owners: none, those that depend on what the
+                  key holds, or all. `false` means `off`. If unset, the bucket keeps its setting: at first `conditional`, or `off`
+                  in a cluster that was upgraded from 0.6.
                 enum:
                 - "off"
                 - conditional
                 - all
-                type: string
+                - false
+                x-kubernetes-preserve-unknown-fields: true
               bucketName:
                 description: Name of the bucket. Defaults to the name of this resource. Immutable.
                 maxLength: 255
@@ -133,9 +135,15 @@ spec:
                 description: Name of the bucket.
                 maxLength: 255
                 type: string
+              clusterID:
+                description: ID of the cluster that this status describes.
+                maxLength: 36
+                type: string
               conditions:
                 default: []
-                description: "The condition `Ready`: the bucket has the settings of the spec."
+                description: |-
+                  The condition `Ready`: the bucket has the settings of the spec. `Stalled` appears if the spec must change, and
+                  `Hibernated` replaces `Ready` while the cluster is hibernated.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -195,13 +203,15 @@ spec:
                 properties:
                   atomic:
                     description: |-
-                      Which writes are linearizable, and so need a majority of the key's owners. If unset, the bucket keeps its setting: at first
-                      `conditional`, or `off` in a cluster that was upgraded from 0.6.
+                      Which writes are linearizable, and so need a majority of the key's owners: none, those that depend on what the
+                      key holds, or all. `false` means `off`. If unset, the bucket keeps its setting: at first `conditional`, or `off`
+                      in a cluster that was upgraded from 0.6.
                     enum:
                     - "off"
                     - conditional
                     - all
-                    type: string
+                    - false
+                    x-kubernetes-preserve-unknown-fields: true
                   durability:
                     description: "When a write is synced to disk. Defaults to `group`: before it is acknowledged."
                     enum:

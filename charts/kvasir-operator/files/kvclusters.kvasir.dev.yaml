@@ -139,6 +139,30 @@ spec:
                   pod fails to start and the rollout stops.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              disruptionBudget:
+                default:
+                  enabled: true
+                  maxUnavailable: 1
+                description: >-
+                  The PodDisruptionBudget, which limits evictions such as those of `kubectl
+                  drain`.
+                properties:
+                  enabled:
+                    default: true
+                    description: >-
+                      Create the budget. Without one, draining several Kubernetes nodes at once can
+                      make data unavailable.
+                    type: boolean
+                  maxUnavailable:
+                    default: 1
+                    description: |-
+                      Pods that may be evicted at once. More than 1 can leave keys without a quorum. The operator's own rollouts
+                      always restart one node at a time.
+                    format: int32
+                    maximum: 512.0
+                    minimum: 1.0
+                    type: integer
+                type: object
               fixedUser:
                 default: true
                 description: >-
@@ -374,25 +398,39 @@ spec:
                   annotations: {}
                   labels: {}
                 description: |-
-                  Labels and annotations for all objects created for the cluster, except PVCs. Changing them starts a rolling
-                  restart.
+                  Labels and annotations for all objects created for the cluster, except PVCs, which have `storage.metadata`.
+                  Changing them starts a rolling restart.
                 properties:
                   annotations:
                     additionalProperties:
                       type: string
                     default: {}
-                    description: Annotations to add to the cluster's objects.
+                    description: Annotations to add.
                     maxProperties: 32
                     type: object
+                    x-kubernetes-validations:
+                    - message: >-
+                        a key must be a name of up to 63 letters, digits, -, _ and ., with an optional
+                        prefix such as example.org/
+                      rule: >-
+                        self.all(key,
+                        key.matches('^([A-Za-z0-9]([-A-Za-z0-9]*[A-Za-z0-9])?([.][A-Za-z0-9]([-A-Za-z0-9]*[A-Za-z0-9])?)*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
                   labels:
                     additionalProperties:
+                      maxLength: 63
+                      pattern: ^([A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?)?$
                       type: string
                     default: {}
-                    description: >-
-                      Labels to add to the cluster's objects. The operator's own labels cannot be
-                      overridden.
+                    description: Labels to add. The operator's own labels cannot be overridden.
                     maxProperties: 32
                     type: object
+                    x-kubernetes-validations:
+                    - message: >-
+                        a key must be a name of up to 63 letters, digits, -, _ and ., with an optional
+                        prefix such as example.org/
+                      rule: >-
+                        self.all(key,
+                        key.matches('^([a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
                 type: object
               paused:
                 default: false
@@ -701,6 +739,43 @@ spec:
               storage:
                 description: Persistent volume of each node.
                 properties:
+                  metadata:
+                    default:
+                      annotations: {}
+                      labels: {}
+                    description: Labels and annotations of the PVCs. Changing them restarts no node.
+                    properties:
+                      annotations:
+                        additionalProperties:
+                          type: string
+                        default: {}
+                        description: Annotations to add.
+                        maxProperties: 32
+                        type: object
+                        x-kubernetes-validations:
+                        - message: >-
+                            a key must be a name of up to 63 letters, digits, -, _ and ., with an optional
+                            prefix such as example.org/
+                          rule: >-
+                            self.all(key,
+                            key.matches('^([A-Za-z0-9]([-A-Za-z0-9]*[A-Za-z0-9])?([.][A-Za-z0-9]([-A-Za-z0-9]*[A-Za-z0-9])?)*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                      labels:
+                        additionalProperties:
+                          maxLength: 63
+                          pattern: ^([A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?)?$
+                          type: string
+                        default: {}
+                        description: Labels to add. The operator's own labels cannot be overridden.
+                        maxProperties: 32
+                        type: object
+                        x-kubernetes-validations:
+                        - message: >-
+                            a key must be a name of up to 63 letters, digits, -, _ and ., with an optional
+                            prefix such as example.org/
+                          rule: >-
+                            self.all(key,
+                            key.matches('^([a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                    type: object
                   retention:
                     default:
                       whenDeleted: Retain
@@ -710,7 +785,7 @@ spec:
                       whenDeleted:
                         default: Retain
                         description: |-
-                          Whether to retain or delete the PVCs, the CA and the admin token when the KVCluster is deleted.
+                          Whether to retain or delete the PVCs, the certificates and the admin token when the KVCluster is deleted.
                           A new KVCluster of the same name reuses what was retained.
                         enum:
                         - Retain
@@ -1034,6 +1109,12 @@ spec:
                     - Anonymous
                     - Locked
                     type: string
+                  oldestLoaded:
+                    description: >-
+                      Fingerprint of the oldest access file among the serving nodes. Empty if that is
+                      unknown.
+                    maxLength: 16
+                    type: string
                   waitsFor:
                     default: ""
                     description: What a change of users is waiting for. Empty if no change is pending.
@@ -1049,8 +1130,8 @@ spec:
               conditions:
                 default: []
                 description: |-
-                  The conditions `Ready`, `Available`, `Progressing`, `Degraded`, `Initialized`, `Valid`, `Paused`,
-                  `RebalancePending` and `RepairOverdue`.
+                  The conditions `Ready` or `Hibernated`, `Available`, `Progressing`, `Degraded`, `Initialized`, `Valid`,
+                  `Paused`, `RebalancePending`, `RepairOverdue`, `RevocationPending` and `Stalled`.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -1107,6 +1188,10 @@ spec:
                 items:
                   description: Status of one node.
                   properties:
+                    accessFile:
+                      description: Fingerprint of the access file that the node last reported.
+                      maxLength: 16
+                      type: string
                     awaySince:
                       description: |-
                         Time since which the node has been considered down. After a long outage, it stays set until the node is
@@ -1322,6 +1407,10 @@ spec:
                 - step
                 - type
                 type: object
+              operatorNamespace:
+                description: Namespace of the operator that manages the cluster.
+                maxLength: 63
+                type: string
               phase:
                 default: ""
                 description: >-

@@ -11,6 +11,8 @@
 {{- $lines := list (trimSuffix "\n" $head) "  labels:" (include "kvasir-operator.labels" $ | indent 4) }}
 {{- if $.Values.crds.keep }}
 {{- $lines = concat $lines (list "  annotations:" "    helm.sh/resource-policy: keep") }}
+{{- $lines = append $lines "    argocd.argoproj.io/sync-options: Prune=false,Delete=false" }}
+{{- $lines = append $lines "    kustomize.toolkit.fluxcd.io/prune: disabled" }}
 {{- end }}
 ---
 {{ $text | replace $head (printf "%s\n" (join "\n" $lines)) }}

@@ -102,6 +102,23 @@ impl AccessFile {
         serde_yaml::from_str(text).map_err(|e| format!("{}. {FORM}", e.without_snippet()))
     }
 
+    /// Whether this file certainly allows all that `earlier` did.
+    pub fn keeps_access_of(&self, earlier: &Self) -> bool {
+        let none = UserEntry::default();
+        let mut names = earlier.users.keys().map(String::as_str).chain([ANONYMOUS]);
+        names.all(|name| {
+            let [now, then] = [self, earlier].map(|file| file.users.get(name).unwrap_or(&none));
+            let is_kept = |old: &WrittenGrant| {
+                let mut same = now.grants.iter().filter(|grant| grant.bucket == old.bucket);
+                same.any(|grant| old.may.iter().all(|right| grant.may.contains(right)))
+            };
+            then.tokens.iter().all(|token| now.tokens.contains(token))
+                && then.grants.iter().all(is_kept)
+                && (now.certificate || !then.certificate)
+                && now.cluster == then.cluster
+        })
+    }
+
     /// The rules that it states.
     ///
     /// # Errors

@@ -8,11 +8,10 @@ use serde_json::Value;
 
 use super::{ApplyError, Hands, of};
 use crate::access::SecretData;
-use crate::crd::KVCluster;
 use crate::observe::answered;
-use crate::render::{self, names};
+use crate::render::names;
 
-fn params() -> PostParams {
+pub(super) fn params() -> PostParams {
     PostParams { field_manager: Some(names::MANAGER.to_owned()), dry_run: false }
 }
 
@@ -42,30 +41,5 @@ impl Hands {
             answered(api.replace(&name, &params(), &secret)).await
         };
         written.map(drop).map_err(|error| of(error, words, &format!("Secret {name}")))
-    }
-
-    pub(super) async fn own_secret(
-        &self,
-        cluster: &KVCluster,
-        (name, uid): (&str, &str),
-        owned: bool,
-        words: &str,
-    ) -> Result<(), ApplyError> {
-        let api = self.api::<Secret>(cluster);
-        let read = api.get_opt(name).await.map_err(|error| of(error, words, name))?;
-        let same = read.filter(|secret| secret.uid().as_deref() == Some(uid));
-        let mut secret = same.ok_or_else(|| ApplyError::Changed(format!("Secret {name}")))?;
-        let owners = secret.owner_references_mut();
-        owners.retain(|owner| Some(&owner.uid) != cluster.metadata.uid.as_ref());
-        if owned {
-            owners.push(
-                serde_json::from_value(render::owner(cluster))
-                    .map_err(|_| ApplyError::Defect(words.to_owned()))?,
-            );
-        }
-        api.replace(name, &params(), &secret)
-            .await
-            .map(drop)
-            .map_err(|error| of(error, words, name))
     }
 }

@@ -11,13 +11,13 @@ use k8s_openapi::api::batch::v1::{CronJob, Job};
 use kube::api::{Api, PartialObjectMeta};
 use kube::runtime::controller::{Action, Config, Controller};
 use kube::runtime::reflector::ObjectRef;
-use kube::runtime::watcher;
+use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use tracing::Instrument;
 
 use super::{CONCURRENCY, DEBOUNCE, api};
-use crate::crd::{KVBackup, KVBackupSchedule, KVBucket, KVCluster, KVUser};
+use crate::crd::{KVBackup, KVBackupSchedule, KVBucket, KVCluster, KVUser, condition};
 use crate::plan::bucket::rival;
 use crate::reconcile::{Operator, PassError};
 use crate::render::names;
@@ -98,10 +98,10 @@ pub async fn buckets(
     namespace: Option<&str>,
     stop: impl Future<Output = ()> + Send + Sync + 'static,
 ) {
-    let controller = Controller::new(
-        api::<KVBucket>(&operator.hands.client, namespace),
-        watcher::Config::default(),
-    );
+    let client = &operator.hands.client;
+    let controller =
+        Controller::new(api::<KVBucket>(client, namespace), watcher::Config::default());
+    let controller = follow_cluster(controller, client, namespace, |bucket| &bucket.spec.cluster);
     let store = controller.store();
     run(controller, stop, |bucket, _| {
         let (operator, (namespace, name)) = (operator.clone(), key(bucket));
@@ -112,7 +112,8 @@ pub async fn buckets(
     .await;
 }
 
-/// Reconciles a resource also when its cluster's spec changes. The status changes too often to wake hundreds of users.
+/// Reconciles a resource also when its cluster is deleted, or changes in a way that matters to it. The rest of the
+/// status changes too often to wake hundreds of users.
 fn follow_cluster<K>(
     controller: Controller<K>,
     client: &Client,
@@ -123,10 +124,21 @@ where
     K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
 {
     let store = controller.store();
-    let clusters: Api<PartialObjectMeta<KVCluster>> = api(client, namespace);
-    let generations = Mutex::new(HashMap::new());
+    // `watches` cannot tell a deletion from a change of the status.
+    let events =
+        watcher(api::<PartialObjectMeta<KVCluster>>(client, namespace), watcher::Config::default());
+    let deletions = events.default_backoff().filter_map(|event| {
+        std::future::ready(matches!(event, Ok(watcher::Event::Delete(_))).then_some(()))
+    });
+    let (clusters, generations) = (api::<KVCluster>(client, namespace), Mutex::new(HashMap::new()));
+    let controller = controller.reconcile_all_on(deletions);
     controller.watches(clusters, watcher::Config::default(), move |cluster| {
-        let now = (cluster.uid(), cluster.metadata.generation);
+        let status = cluster.status.clone().unwrap_or_default();
+        let available =
+            status.conditions.into_iter().find(|held| held.type_ == condition::AVAILABLE);
+        let state =
+            (status.cluster_id, status.operator_namespace, available.map(|held| held.status));
+        let now = (cluster.uid(), cluster.metadata.generation, state);
         let before =
             generations.lock().ok().and_then(|mut all| all.insert(key(&cluster), now.clone()));
         if before == Some(now) {

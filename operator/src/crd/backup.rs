@@ -55,6 +55,18 @@ pub struct KVBackupSpec {
     pub active_deadline_seconds: i64,
 }
 
+impl Default for KVBackupSpec {
+    fn default() -> Self {
+        Self {
+            cluster: String::new(),
+            place: Place::default(),
+            buckets: Vec::new(),
+            service_account_name: None,
+            active_deadline_seconds: a_day(),
+        }
+    }
+}
+
 /// How long a backup may take.
 pub fn a_day() -> i64 {
     86_400
@@ -114,7 +126,8 @@ pub struct KVBackupStatus {
     #[serde(default)]
     #[schemars(length(max = 1024))]
     pub message: String,
-    /// The conditions `Complete` and `Failed`, with the same meaning as for a Job.
+    /// The conditions `Complete` and `Failed`, with the same meaning as for a Job. `Ready` and `Stalled` repeat
+    /// them for Helm and Flux.
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     #[schemars(length(max = 8))]
     #[serde(default)]

@@ -8,14 +8,15 @@ use kube::{CustomResource, KubeSchema};
 use kvasir_core::quorum::LevelError;
 use kvasir_core::ring::{self, Atomic, Durability, Mode};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de};
+use serde_json::Value;
 
 use super::placement::level;
 use super::{Replication, schema};
 
 /// The settings of a bucket. The operator reverts changes made by other means. Deleting the resource keeps the bucket's
 /// data and settings.
-#[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
+#[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[kube(
     group = "kvasir.dev",
     version = "v1alpha1",
@@ -93,12 +94,26 @@ pub struct BucketSettings {
     pub ttl_seconds: Option<i64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<BucketMode>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// Which writes are linearizable, and so need a majority of the key's owners: none, those that depend on what the
+    /// key holds, or all. `false` means `off`. If unset, the bucket keeps its setting: at first `conditional`, or `off`
+    /// in a cluster that was upgraded from 0.6.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "atomic_or_false"
+    )]
+    #[schemars(schema_with = "schema::atomic")]
     pub atomic: Option<BucketAtomic>,
 }
 
-/// Which writes are linearizable, and so need a majority of the key's owners. If unset, the bucket keeps its setting: at first
-/// `conditional`, or `off` in a cluster that was upgraded from 0.6.
+fn atomic_or_false<'de, D: Deserializer<'de>>(input: D) -> Result<Option<BucketAtomic>, D::Error> {
+    match Value::deserialize(input)? {
+        Value::Bool(false) => Ok(Some(BucketAtomic::Off)),
+        other => serde_json::from_value(other).map_err(de::Error::custom),
+    }
+}
+
+/// Which writes are linearizable.
 #[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub enum BucketAtomic {
@@ -220,10 +235,15 @@ pub struct KVBucketStatus {
     #[serde(default)]
     #[schemars(length(max = 255))]
     pub bucket_name: String,
+    /// ID of the cluster that this status describes.
+    #[serde(rename = "clusterID", default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 36))]
+    pub cluster_id: Option<String>,
     /// The settings in effect, as a node last reported them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings: Option<BucketSettings>,
-    /// The condition `Ready`: the bucket has the settings of the spec.
+    /// The condition `Ready`: the bucket has the settings of the spec. `Stalled` appears if the spec must change, and
+    /// `Hibernated` replaces `Ready` while the cluster is hibernated.
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     #[schemars(length(max = 8))]
     #[serde(default)]

@@ -18,7 +18,7 @@ pub struct Place {
 }
 
 /// A bucket in S3-compatible storage.
-#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct S3Place {
     /// Name of the S3 bucket.
@@ -49,7 +49,7 @@ pub struct S3Place {
 }
 
 /// A directory on a persistent volume.
-#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct VolumePlace {
     /// Name of a PersistentVolumeClaim in the same namespace.

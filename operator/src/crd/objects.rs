@@ -6,17 +6,19 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Labels and annotations for all objects created for the cluster.
+use super::schema;
+
+/// Labels and annotations for objects that the operator creates.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct ObjectMetadata {
-    /// Labels to add to the cluster's objects. The operator's own labels cannot be overridden.
+    /// Labels to add. The operator's own labels cannot be overridden.
     #[serde(default)]
-    #[schemars(extend("maxProperties" = 32))]
+    #[schemars(schema_with = "schema::labels")]
     pub labels: BTreeMap<String, String>,
-    /// Annotations to add to the cluster's objects.
+    /// Annotations to add.
     #[serde(default)]
-    #[schemars(extend("maxProperties" = 32))]
+    #[schemars(schema_with = "schema::annotations")]
     pub annotations: BTreeMap<String, String>,
 }
 
@@ -63,4 +65,22 @@ pub enum ServiceType {
     NodePort,
     /// Also reachable through an external load balancer.
     LoadBalancer,
+}
+
+/// The PodDisruptionBudget of the nodes.
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+#[serde(rename_all = "camelCase", default)]
+pub struct DisruptionBudget {
+    /// Create the budget. Without one, draining several Kubernetes nodes at once can make data unavailable.
+    pub enabled: bool,
+    /// Pods that may be evicted at once. More than 1 can leave keys without a quorum. The operator's own rollouts
+    /// always restart one node at a time.
+    #[schemars(range(min = 1, max = 512))]
+    pub max_unavailable: i32,
+}
+
+impl Default for DisruptionBudget {
+    fn default() -> Self {
+        Self { enabled: true, max_unavailable: 1 }
+    }
 }

@@ -135,7 +135,7 @@ fn yes() -> bool {
 }
 
 /// Replication factor of one data center.
-#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct DatacenterFactor {
     /// Name of the data center.
@@ -255,4 +255,18 @@ pub struct RackStorage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub storage_class_name: Option<String>,
+}
+
+impl Default for Rack {
+    fn default() -> Self {
+        Self {
+            name: DEFAULT_RACK.to_owned(),
+            datacenter: default_datacenter(),
+            zone: String::new(),
+            node_selector: Default::default(),
+            weight: USUAL_WEIGHT,
+            resources: None,
+            storage: None,
+        }
+    }
 }

@@ -26,7 +26,7 @@ pub enum PullPolicy {
 }
 
 /// The name of a Secret in the same namespace.
-#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct SecretName {
     /// Name of the Secret.

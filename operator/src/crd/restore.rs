@@ -8,7 +8,7 @@ use super::backup::RunPhase;
 use super::{KVCluster, Place};
 
 /// Backup to restore into a new cluster.
-#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreFrom {
     /// Backup destination to restore from. Set exactly one of `s3` and `volume`.

@@ -78,6 +78,23 @@ pub struct KVBackupScheduleSpec {
     pub overdue_after_seconds: Option<i64>,
 }
 
+impl Default for KVBackupScheduleSpec {
+    fn default() -> Self {
+        Self {
+            cluster: String::new(),
+            schedule: String::new(),
+            time_zone: None,
+            suspend: false,
+            keep: None,
+            place: Place::default(),
+            buckets: Vec::new(),
+            service_account_name: None,
+            active_deadline_seconds: backup::a_day(),
+            overdue_after_seconds: None,
+        }
+    }
+}
+
 /// Observed state of the backup schedule.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
@@ -94,7 +111,8 @@ pub struct KVBackupScheduleStatus {
     /// The latest failed backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failure: Option<BackupFailure>,
-    /// The conditions `Valid`, `BackupOverdue` and `Degraded`, which is true while a backup cannot start.
+    /// The conditions `Ready`, `Stalled`, `Valid`, `BackupOverdue` and `Degraded`, which is true while a backup
+    /// cannot start.
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     #[schemars(length(max = 8))]
     #[serde(default)]
@@ -134,4 +152,10 @@ pub struct BackupFailure {
     /// Cause of the failure and its remedy.
     #[schemars(length(max = 1024))]
     pub message: String,
+}
+
+impl Default for BackupFailure {
+    fn default() -> Self {
+        Self { time: Time(Default::default()), job: String::new(), message: String::new() }
+    }
 }

@@ -33,6 +33,41 @@ pub fn free_form(_: &mut SchemaGenerator) -> Schema {
     json_schema!({"type": "object", "x-kubernetes-preserve-unknown-fields": true, "default": {}})
 }
 
+/// Labels that the API server would accept on any object.
+pub fn labels(_: &mut SchemaGenerator) -> Schema {
+    let pattern = "^([A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?)?$";
+    metadata_map("a-z", &json_schema!({"type": "string", "maxLength": 63, "pattern": pattern}))
+}
+
+/// The same for annotations, whose prefix may have capitals.
+pub fn annotations(_: &mut SchemaGenerator) -> Schema {
+    metadata_map("A-Za-z", &json_schema!({"type": "string"}))
+}
+
+fn metadata_map(prefix_letters: &str, value: &Schema) -> Schema {
+    let part = format!("[{prefix_letters}0-9]([-{prefix_letters}0-9]*[{prefix_letters}0-9])?");
+    let name = "[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?";
+    json_schema!({
+        "type": "object",
+        "maxProperties": 32,
+        "default": {},
+        "additionalProperties": value,
+        "x-kubernetes-validations": [{
+            "rule": format!("self.all(key, key.matches('^({part}([.]{part})*/)?{name}$'))"),
+            "message": "a key must be a name of up to 63 letters, digits, -, _ and ., with an optional \
+                prefix such as example.org/",
+        }],
+    })
+}
+
+/// The `atomic` setting. It has no type, because YAML reads an unquoted `off` as false.
+pub fn atomic(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({
+        "x-kubernetes-preserve-unknown-fields": true,
+        "enum": ["off", "conditional", "all", false],
+    })
+}
+
 /// Rules of Prometheus, kept as they are given.
 pub fn rules(_: &mut SchemaGenerator) -> Schema {
     json_schema!({

@@ -27,7 +27,7 @@ pub struct TlsSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issuer_ref: Option<IssuerRef>,
     /// TLS level between nodes: Off (plaintext only), Prefer (plaintext or TLS) or Require (mutual TLS only).
-    /// Defaults to Require. A change takes a few minutes and isolates no node.
+    /// Defaults to Require. A change takes a few minutes and isolates no node. In YAML, put "Off" in quotes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peers: Option<TlsLevel>,
     /// TLS level for HTTP and Redis clients: Off (plaintext only), Prefer (plaintext or TLS) or Require (TLS only).
@@ -101,6 +101,12 @@ pub struct IssuerRef {
     pub group: String,
 }
 
+impl Default for IssuerRef {
+    fn default() -> Self {
+        Self { name: String::new(), kind: issuer(), group: cert_manager() }
+    }
+}
+
 fn issuer() -> String {
     "Issuer".to_owned()
 }
@@ -130,8 +136,21 @@ pub struct TlsState {
     pub waits_for: String,
 }
 
+impl Default for TlsState {
+    fn default() -> Self {
+        Self {
+            peers: TlsLevel::default(),
+            clients: TlsLevel::default(),
+            expires_at: Time(Default::default()),
+            authority_expires_at: Time(Default::default()),
+            new_authority_since: None,
+            waits_for: String::new(),
+        }
+    }
+}
+
 /// Access control.
-#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct AccessSpec {
     /// Optional Secret in the same namespace with a hand-written access file under the key `access.yaml`. The operator
@@ -142,7 +161,7 @@ pub struct AccessSpec {
 }
 
 /// Access control as the nodes enforce it.
-#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct AccessState {
     /// Open if any node has no access control, Anonymous if the access file lets clients without credentials reach some
@@ -152,6 +171,10 @@ pub struct AccessState {
     #[serde(default)]
     #[schemars(length(max = 16))]
     pub loaded: String,
+    /// Fingerprint of the oldest access file among the serving nodes. Empty if that is unknown.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[schemars(length(max = 16))]
+    pub oldest_loaded: String,
     /// What a change of users is waiting for. Empty if no change is pending.
     #[serde(default)]
     #[schemars(length(max = 1024))]
@@ -159,9 +182,10 @@ pub struct AccessState {
 }
 
 /// Whether clients need credentials.
-#[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AccessMode {
     /// Every client can read and write.
+    #[default]
     Open,
     /// Clients without credentials can reach some data.
     Anonymous,
@@ -170,6 +194,11 @@ pub enum AccessMode {
 }
 
 impl KVCluster {
+    /// The ID that the cluster got when it was formed.
+    pub fn cluster_id(&self) -> Option<&str> {
+        self.status.as_ref()?.cluster_id.as_deref()
+    }
+
     /// Whether the nodes currently accept TLS from clients.
     pub fn serves_tls(&self) -> bool {
         let Some(tls) = &self.spec.tls else { return false };

@@ -35,8 +35,12 @@ pub mod condition {
     pub const REPAIR_OVERDUE: &str = "RepairOverdue";
     /// `KVBackupSchedule`: no backup has succeeded within the expected time.
     pub const BACKUP_OVERDUE: &str = "BackupOverdue";
+    /// The resource cannot become ready until a person acts. Helm and Flux report it as failed.
+    pub const STALLED: &str = "Stalled";
+    /// Access was taken away, but a running node may still grant it.
+    pub const REVOCATION_PENDING: &str = "RevocationPending";
     /// Every type of a `KVCluster`, in the order in which the status lists them.
-    pub const ALL: [&str; 9] = [
+    pub const ALL: [&str; 11] = [
         READY,
         AVAILABLE,
         PROGRESSING,
@@ -46,9 +50,12 @@ pub mod condition {
         PAUSED,
         REBALANCE_PENDING,
         REPAIR_OVERDUE,
+        REVOCATION_PENDING,
+        STALLED,
     ];
 
-    /// Reason of conditions that are false because `spec.hibernated` is on.
+    /// Takes the place of `Ready` once a hibernated cluster has stopped, because Helm and Flux wait
+    /// for as long as `Ready` is false. Also the reason of conditions that are false meanwhile.
     pub const HIBERNATED: &str = "Hibernated";
 }
 
@@ -112,8 +119,12 @@ pub struct KVClusterStatus {
     /// State of access control.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessState>,
-    /// The conditions `Ready`, `Available`, `Progressing`, `Degraded`, `Initialized`, `Valid`, `Paused`,
-    /// `RebalancePending` and `RepairOverdue`.
+    /// Namespace of the operator that manages the cluster.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[schemars(length(max = 63))]
+    pub operator_namespace: String,
+    /// The conditions `Ready` or `Hibernated`, `Available`, `Progressing`, `Degraded`, `Initialized`, `Valid`,
+    /// `Paused`, `RebalancePending`, `RepairOverdue`, `RevocationPending` and `Stalled`.
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     #[schemars(length(max = 16))]
     #[serde(default)]
@@ -157,7 +168,7 @@ pub struct RepairRecord {
 }
 
 /// Status of one node.
-#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeStatus {
     /// ID of the node, stored on its volume.
@@ -198,10 +209,14 @@ pub struct NodeStatus {
     /// Kvasir version of the node.
     #[schemars(length(max = 64))]
     pub version: String,
+    /// Fingerprint of the access file that the node last reported.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[schemars(length(max = 16))]
+    pub access_file: String,
 }
 
 /// Membership and liveness of a node.
-#[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(JsonSchema, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum NodeState {
     /// A member that its peers can reach.
     Up,
@@ -210,6 +225,7 @@ pub enum NodeState {
     /// A member that its peers consider down.
     Down,
     /// A running node that is not a member.
+    #[default]
     Outside,
 }
 

@@ -5,10 +5,10 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::schema;
+use super::{ObjectMetadata, schema};
 
 /// Persistent volume of each node.
-#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new(concat!(
         "has(self.storageClassName) == has(oldSelf.storageClassName) && ",
@@ -29,6 +29,9 @@ pub struct Storage {
     /// Retention policy for PVCs that are no longer in use.
     #[serde(default)]
     pub retention: Retention,
+    /// Labels and annotations of the PVCs. Changing them restarts no node.
+    #[serde(default)]
+    pub metadata: ObjectMetadata,
 }
 
 /// Retention policy for PVCs that are no longer in use.
@@ -39,7 +42,7 @@ pub struct Retention {
     /// removed from the cluster document.
     #[serde(default)]
     pub when_scaled: Keep,
-    /// Whether to retain or delete the PVCs, the CA and the admin token when the KVCluster is deleted.
+    /// Whether to retain or delete the PVCs, the certificates and the admin token when the KVCluster is deleted.
     /// A new KVCluster of the same name reuses what was retained.
     #[serde(default)]
     pub when_deleted: Keep,

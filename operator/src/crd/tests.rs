@@ -335,3 +335,45 @@ fn kubectl_get_shows_an_open_cluster_and_an_invalid_schedule() {
         );
     }
 }
+
+#[test]
+fn labels_and_annotations_need_valid_keys() {
+    for part in ["labels", "annotations"] {
+        let with = |key: &str| cluster(json!({"objectMetadata": {part: {key: "value"}}}));
+        assert!(with("example.org/Cost_center").validate_cel().is_ok());
+        for key in ["a b", "a/b/c", "/a", &"a".repeat(64)] {
+            refused(&with(key), "a key must be a name");
+        }
+    }
+}
+
+#[test]
+fn a_revision_does_not_pretend_to_rotate_a_supplied_token() {
+    let user = |revision| {
+        let token = TokenSpec { revision, ..TokenSpec::default() };
+        let token_from =
+            Some(TokenSource { secret_name: "vault".into(), ..TokenSource::default() });
+        KVUser::new("shop", KVUserSpec { token, token_from, ..KVUserSpec::default() })
+    };
+    let errors = user(2).validate_cel_update(&user(1)).unwrap_err().to_string();
+    assert!(errors.contains("change that Secret"), "{errors}");
+    assert!(user(0).validate_cel_update(&user(1)).is_ok());
+}
+
+#[test]
+fn rust_defaults_are_those_of_the_api_server() {
+    fn check<T: Default + PartialEq + Serialize + serde::de::DeserializeOwned>(required: Value) {
+        let parsed: T = serde_json::from_value(required).unwrap();
+        assert!(parsed == T::default(), "{}", json!(parsed));
+    }
+    check::<KVClusterSpec>(
+        json!({"nodes": 0, "clusterName": "", "image": "", "storage": {"size": ""}}),
+    );
+    check::<KVUserSpec>(json!({"cluster": "", "grants": []}));
+    check::<KVBucketSpec>(json!({"cluster": ""}));
+    check::<KVBackupSpec>(json!({"cluster": "", "place": {}}));
+    check::<KVBackupScheduleSpec>(json!({"cluster": "", "schedule": "", "place": {}}));
+    check::<Rack>(json!({"name": DEFAULT_RACK}));
+    check::<IssuerRef>(json!({"name": ""}));
+    check::<TokenSource>(json!({"secretName": ""}));
+}

@@ -58,16 +58,28 @@ pub async fn of_user(client: &Client, user: &KVUser) -> Result<[Held<SecretData>
     Ok([read(names::user_tokens(user)).await?, read(names::connection(user)).await?])
 }
 
-/// The KVBuckets beside a user whose connection Secret is about to be created; otherwise none.
+/// The token that `spec.tokenFrom` names, or why it cannot be used.
+pub async fn supplied_token(
+    client: &Client,
+    user: &KVUser,
+) -> Result<Option<Result<String, String>>, kube::Error> {
+    let Some(source) = &user.spec.token_from else { return Ok(None) };
+    let secret = secrets::get(client, user, &source.secret_name).await?;
+    Ok(Some(access::supplied_token(&user.name_any(), source, secret.as_ref())))
+}
+
+/// The KVBuckets beside a user that has a token, but has not been ready on this cluster; otherwise none.
 pub async fn buckets(
     client: &Client,
-    namespace: &str,
-    [tokens, connection]: &[Held<SecretData>; 2],
+    user: &KVUser,
+    cluster: Option<&KVCluster>,
+    tokens: &Held<SecretData>,
 ) -> Result<Vec<KVBucket>, kube::Error> {
     let current = tokens.content.as_ref().and_then(Tokens::read).and_then(|tokens| tokens.current);
-    if current.is_none() || connection.content.is_some() {
+    let known = user.status.as_ref().and_then(|status| status.cluster_id.as_deref());
+    if current.is_none() || known == cluster.and_then(KVCluster::cluster_id) {
         return Ok(Vec::new());
     }
-    let api: Api<KVBucket> = Api::namespaced(client.clone(), namespace);
+    let api: Api<KVBucket> = Api::namespaced(client.clone(), &user.namespace().unwrap_or_default());
     Ok(answered(api.list(&ListParams::default())).await?.items)
 }

@@ -1,21 +1,25 @@
 //! The access file of a cluster: the hand-written one plus the KVUsers.
 //!
 //! Only a valid file reaches the nodes, so a pod can always restart. While one source cannot be used, its users stay as
-//! they were and the other source still applies.
+//! they were and the other source still applies. The file is written before anything else is read or planned, so that
+//! no other field or failure can delay a revocation.
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use kvasir_config::AccessFile;
 
+use super::conditions::holding;
 use super::{Refusal, Step};
 use crate::access::{self, AccessSeen, Generated};
-use crate::crd::{AccessMode, AccessState, KVUser};
+use crate::crd::{AccessMode, AccessState, KVCluster, KVUser, condition};
 use crate::render::{self, names};
 use crate::snapshot::{PodSeen, Snapshot};
 
-/// The file as it should be. None until there has been a valid hand-written one: its users would be locked out.
-fn wanted(seen: &AccessSeen) -> Option<Result<Generated, String>> {
+/// The file as it should be, with only the users that are `allowed`. None until there has been a valid hand-written
+/// one: its users would be locked out.
+fn merged(seen: &AccessSeen, allowed: impl Fn(&str) -> bool) -> Option<Result<Generated, String>> {
     let present = seen.generated.content.as_ref();
     let previous = |managed: bool| {
         let present = present?;
@@ -38,24 +42,80 @@ fn wanted(seen: &AccessSeen) -> Option<Result<Generated, String>> {
     managed.retain(|name, _| !users.contains_key(name));
     let names = managed.keys().cloned().collect();
     users.extend(managed);
+    users.retain(|name, _| allowed(name));
     Some(Generated::new(AccessFile { users }, &names))
 }
 
+/// The next version of the file, if it is out of date.
+fn update(seen: &AccessSeen, now: Timestamp) -> Option<Generated> {
+    let whole = merged(seen, |_| true)?;
+    let Some(present) = &seen.generated.content else { return whole.ok() };
+    // If the new users do not fit, the others can still lose their access.
+    let known = || merged(seen, |name| present.file.users.contains_key(name))?.ok();
+    Some(whole.ok().or_else(known)?.after(present, now)).filter(|next| next != present)
+}
+
 /// Writes the file if it is out of date.
-pub fn step(seen: &Snapshot) -> Option<Step> {
-    let access = seen.access.as_ref().filter(|access| !access.generated.taken)?;
-    let wanted = wanted(access)?.ok()?;
-    (access.generated.content.as_ref() != Some(&wanted)).then(|| Step::WriteAccess {
-        secret: Box::new(render::secret(&seen.cluster, &access.generated.name)),
-        instead_of: access.generated.version.clone(),
-        data: wanted.data(),
+pub fn step(cluster: &KVCluster, seen: &AccessSeen, now: Timestamp) -> Option<Step> {
+    let secret = Some(&seen.generated).filter(|secret| !secret.taken)?;
+    Some(Step::WriteAccess {
+        data: update(seen, now)?.data(),
+        secret: Box::new(secret.or_new(render::secret(cluster, &secret.name))),
+        instead_of: secret.version.clone(),
     })
 }
 
-/// Whether a new pod would have no access file to mount, even after this pass.
+/// Whether a new pod would have no access file to mount.
 pub fn is_missing(seen: &Snapshot) -> bool {
     let Some(AccessSeen { generated, .. }) = &seen.access else { return false };
-    generated.taken || (generated.content.is_none() && step(seen).is_none())
+    generated.taken || generated.content.is_none()
+}
+
+/// Access that was taken away, but may still work.
+pub struct PendingRevocation {
+    pub since: Timestamp,
+    pub reason: &'static str,
+    pub message: String,
+}
+
+/// The revocation that has been pending the longest. Unlike a new token, it concerns every running node: one that has
+/// left the Service keeps its open connections.
+pub fn pending_revocation(seen: &Snapshot) -> Option<PendingRevocation> {
+    let access = seen.access.as_ref()?;
+    let (name, present) = (&access.generated.name, access.generated.content.as_ref());
+    let status = seen.cluster.status.as_ref()?;
+    let noticed = holding(&status.conditions, condition::REVOCATION_PENDING)
+        .map_or(seen.now, |pending| pending.last_transition_time.0);
+    let running = seen.pods.values().filter(|pod| pod.running && pod.access_secret == *name);
+    let lagging = running.filter_map(|pod| {
+        let row = status.node_statuses.iter().find(|row| row.pod == pod.name);
+        let last_reported = row.map(|row| row.access_file.as_str()).filter(|file| !file.is_empty());
+        let loaded = loaded_by(pod).or(last_reported)?;
+        // Nothing is known about a version that is not in the history.
+        let since = match present.and_then(|file| Some((file, file.index.age_of(loaded)?))) {
+            Some((file, age)) => file.index.first_revocation(age)?,
+            None => noticed,
+        };
+        Some((since, pod))
+    });
+    let oldest = lagging.min_by_key(|(since, _)| *since);
+    let is_unwritten = match (present, update(access, seen.now)) {
+        (Some(present), Some(next)) => !next.file.keeps_access_of(&present.file),
+        _ => present.is_none() && oldest.is_some(),
+    };
+    if is_unwritten {
+        let failure = seen.failures.iter().find(|failure| failure.step.ends_with(name));
+        let why = failure.map_or("see the other conditions", |failure| &failure.message);
+        let message =
+            format!("removed access still works, because Secret {name} is not updated: {why}");
+        return Some(PendingRevocation { since: noticed, reason: "NotWritten", message });
+    }
+    let (since, PodSeen { name, worker, .. }) = oldest?;
+    let message = format!(
+        "{name} may still grant removed access, until the kubelet of {worker} updates its Secret; if that takes more \
+         than two minutes, restart that kubelet or shut its machine down"
+    );
+    Some(PendingRevocation { since, reason: "NotLoaded", message })
 }
 
 /// Why a change of users would not reach the nodes.
@@ -80,12 +140,13 @@ pub fn refusal(seen: &Snapshot) -> Option<Refusal> {
         }
         _ => format!(
             "cannot generate the access file; remove users or grants: {}",
-            wanted(access)?.err()?
+            merged(access, |_| true)?.err()?
         ),
     }))
 }
 
-fn loaded_by(pod: &PodSeen) -> Option<&str> {
+/// The fingerprint of the file that a node reports.
+pub fn loaded_by(pod: &PodSeen) -> Option<&str> {
     pod.status()?.access.as_ref()?.file.as_deref()
 }
 
@@ -97,17 +158,26 @@ pub fn is_spreading(seen: &Snapshot) -> bool {
     mounting.filter_map(loaded_by).any(|loaded| Some(loaded) != current)
 }
 
-/// The fingerprint of the file once every node that clients can reach has loaded it, or what that waits for. A node that
-/// is down blocks nothing: it reads the current file when it starts.
+/// The pods behind the client Service. The others delay no new token: a node reads the current file when it starts.
+fn serving(seen: &Snapshot) -> impl Iterator<Item = &PodSeen> {
+    seen.pods.values().filter(|pod| pod.ready_for.is_some() && !pod.deleting)
+}
+
+/// The oldest version among the serving nodes, if all of theirs are known.
+fn oldest_loaded<'a>(seen: &'a Snapshot, file: &Generated) -> Option<&'a str> {
+    let ages =
+        serving(seen).map(|pod| Some((file.index.age_of(loaded_by(pod)?)?, loaded_by(pod)?)));
+    Some(ages.collect::<Option<Vec<_>>>()?.into_iter().max()?.1)
+}
+
+/// The fingerprint of the file once every serving node has loaded it, or what that waits for.
 fn loaded(seen: &Snapshot, file: Option<&Generated>) -> Result<String, String> {
     let current = file.ok_or("a valid access file")?.index.fingerprint.clone();
-    let mut serving = seen
-        .pods
-        .values()
-        .filter(|pod| pod.ready_for.is_some() || pod.status().is_some())
-        .peekable();
-    serving.peek().ok_or("the nodes to start")?;
-    let Some(pod) = serving.find(|pod| loaded_by(pod) != Some(&current)) else {
+    if seen.access.as_ref().is_some_and(|access| update(access, seen.now).is_some()) {
+        return Err(format!("the operator to write Secret {}", names::access(&seen.cluster)));
+    }
+    serving(seen).next().ok_or("the nodes to start")?;
+    let Some(pod) = serving(seen).find(|pod| loaded_by(pod) != Some(&current)) else {
         return Ok(current);
     };
     let name = &pod.name;
@@ -148,5 +218,6 @@ pub fn state(seen: &Snapshot) -> AccessState {
         Ok(loaded) => (loaded, String::new()),
         Err(why) => (String::new(), why),
     };
-    AccessState { mode, loaded, waits_for }
+    let oldest = file.and_then(|file| oldest_loaded(seen, file)).unwrap_or_default();
+    AccessState { mode, loaded, oldest_loaded: oldest.to_owned(), waits_for }
 }

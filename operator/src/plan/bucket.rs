@@ -9,7 +9,7 @@ use serde_json::json;
 use super::backup::once::unavailable;
 use super::bootstrap::factors;
 pub use super::conditions::NotReady;
-use super::conditions::{cluster_missing, conditions, ready};
+use super::conditions::{WAITING_FOR_NODES, cluster_missing, conditions, readiness};
 use crate::crd::{KVBucket, KVBucketStatus, KVCluster};
 
 /// The oldest resource for the same bucket, unless that is this one. Two of them would undo each other's changes.
@@ -41,7 +41,7 @@ pub fn target<'a>(
         ));
     }
     match unavailable(cluster) {
-        Some(why) => Err(("WaitingForNodes", format!("KVCluster {name} is not available: {why}"))),
+        Some(why) => Err((WAITING_FOR_NODES, format!("KVCluster {name} is not available: {why}"))),
         None => Ok(cluster),
     }
 }
@@ -93,16 +93,20 @@ pub fn change(
 /// The status after a pass, in which a node may have `reported` the settings.
 pub fn status(
     bucket: &KVBucket,
+    cluster: Option<&KVCluster>,
     reported: Option<&BucketAnswer>,
     outcome: Result<(), NotReady>,
     now: Timestamp,
 ) -> KVBucketStatus {
     let (old, generation) = (bucket.status.clone().unwrap_or_default(), bucket.metadata.generation);
-    let verdict = ready(&outcome.map(|()| "the bucket has these settings".to_owned()));
+    let outcome = outcome.map(|()| "the bucket has these settings".to_owned());
+    let cluster_id = cluster.and_then(KVCluster::cluster_id).map(str::to_owned);
+    let known = old.settings.filter(|_| old.cluster_id == cluster_id);
     KVBucketStatus {
         observed_generation: generation,
         bucket_name: bucket.bucket_name().to_owned(),
-        settings: reported.map(|answer| (&answer.settings).into()).or(old.settings),
-        conditions: conditions([verdict], &old.conditions, generation, now),
+        settings: reported.map(|answer| (&answer.settings).into()).or(known),
+        cluster_id,
+        conditions: conditions(readiness(&outcome, cluster), &old.conditions, generation, now),
     }
 }

@@ -123,7 +123,7 @@ fn shut_out(seen: &Snapshot, nodes: &ForNodes, change: &Change) -> Option<String
 
 /// The authority; where there is nothing yet, also what the nodes mount, so that pods can be made at once.
 fn first_steps(seen: &Snapshot, known: &Certificates) -> Vec<Step> {
-    let secret = render::lasting_secret(&seen.cluster, &known.source.name);
+    let secret = known.source.or_new(render::lasting_secret(&seen.cluster, &known.source.name));
     let instead_of = known.source.version.clone();
     let authority = Step::MakeAuthority { secret: Box::new(secret), instead_of, at: seen.now };
     let mut steps = vec![authority];
@@ -154,8 +154,10 @@ fn first(seen: &Snapshot) -> Change {
 }
 
 fn write(seen: &Snapshot, known: &Certificates, change: Change) -> Step {
+    // During an overlap only this Secret holds the old CA, so it is retained too.
+    let secret = render::lasting_secret(&seen.cluster, &known.nodes.name);
     Step::WriteCertificates {
-        secret: Box::new(render::secret(&seen.cluster, &known.nodes.name)),
+        secret: Box::new(known.nodes.or_new(secret)),
         instead_of: known.nodes.version.clone(),
         source: (known.source.name.clone(), known.source.version.clone()),
         change: Box::new(change),
@@ -167,7 +169,10 @@ fn write(seen: &Snapshot, known: &Certificates, change: Change) -> Step {
 fn next(seen: &Snapshot, source: &Source, nodes: &ForNodes) -> Option<(Change, bool)> {
     let others: Vec<String> =
         nodes.authorities.iter().filter(|one| !source.authorities.contains(one)).cloned().collect();
-    let as_it_is = Change { others: others.clone(), issue: None, levels: nodes.levels };
+    let wanted = wanted_levels(&seen.cluster);
+    // A retained Secret has the levels of an earlier spec, and new nodes must not start with those.
+    let current = if seen.sets.is_empty() && seen.pods.is_empty() { wanted } else { nodes.levels };
+    let as_it_is = Change { others: others.clone(), issue: None, levels: current };
     if source.authorities.iter().any(|one| !nodes.authorities.contains(one)) {
         return Some((as_it_is, true));
     }
@@ -186,10 +191,9 @@ fn next(seen: &Snapshot, source: &Source, nodes: &ForNodes) -> Option<(Change, b
     if !others.is_empty() && !overlaps {
         return Some((Change { others: Vec::new(), ..as_it_is }, true));
     }
-    let wanted = wanted_levels(&seen.cluster);
     let levels = TlsLevels {
-        peers: toward(nodes.levels.peers, wanted.peers),
-        clients: toward(nodes.levels.clients, wanted.clients),
+        peers: toward(current.peers, wanted.peers),
+        clients: toward(current.clients, wanted.clients),
     };
     (levels != nodes.levels).then_some((Change { levels, ..as_it_is }, true))
 }

@@ -3,16 +3,16 @@
 //! Rendered objects are applied if missing or changed; fields added by others are left alone. An obsolete object is
 //! deleted if the operator owns it and nothing uses it.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::racks::RackPlan;
 use super::refusal::Refusal;
 use super::step::Step;
 use super::{access, certificates};
-use crate::certificates::Certificates;
-use crate::crd::{Keep, Rack};
+use crate::certificates::{Certificates, is_own};
+use crate::crd::Rack;
 use crate::render::compare::{self, controller, taken};
-use crate::render::{self, names};
+use crate::render::{self, metadata, names};
 use crate::snapshot::{ObjectName, PodSeen, Snapshot};
 
 /// Kinds that are taken away when they are not wanted any more.
@@ -92,10 +92,8 @@ pub fn upkeep(seen: &Snapshot, racks: &[RackPlan]) -> (Vec<Step>, Vec<Refusal>) 
     let held_back = foreign || access::is_missing(seen) || (missing && certified.steps.is_empty());
     let taken_name = known.and_then(Certificates::taken);
     refusals.extend(taken_name.map(|name| Refusal::NameTaken(format!("Secret {name}"))));
-    let authority = known.filter(|known| known.source.name == names::authority(&seen.cluster));
-    let authority = authority.map(|known| json!({"metadata": known.source.metadata}));
     steps.extend(certified.steps);
-    steps.extend(secret.into_iter().chain(&authority).filter_map(|live| retention(seen, live)));
+    steps.extend(secret_metadata(seen, secret));
     // The empty set of a rack that is no more stays as it is: the operator deletes none.
     let with_set = racks.iter().filter(|plan| !plan.retired || plan.nodes > 0);
     let all = rendered(seen, &with_set.cloned().collect::<Vec<_>>());
@@ -115,14 +113,28 @@ pub fn upkeep(seen: &Snapshot, racks: &[RackPlan]) -> (Vec<Step>, Vec<Refusal>) 
     (steps, refusals)
 }
 
-/// The CA and the admin token last as long as the volumes. A Secret that the user supplied is never given an owner.
-fn retention(seen: &Snapshot, secret: &Value) -> Option<Step> {
-    let owned = seen.cluster.spec.storage.retention.when_deleted == Keep::Delete;
-    let metadata = &secret["metadata"];
-    let generated =
-        metadata["labels"][names::MANAGED_BY] == names::OPERATOR && !taken(&seen.cluster, secret);
-    let (name, uid) = (metadata["name"].as_str()?.to_owned(), metadata["uid"].as_str()?.to_owned());
-    (generated && ours(seen, secret) != owned).then_some(Step::OwnSecret { name, uid, owned })
+/// Gives the cluster's Secrets the labels and annotations of the spec, and their owner. Those with
+/// certificates and the admin token last as long as the volumes. One that the user supplied is left alone.
+fn secret_metadata(seen: &Snapshot, token: Option<&Value>) -> Vec<Step> {
+    let (cluster, known) = (&seen.cluster, seen.certificates.as_ref());
+    let authority = known.filter(|_| is_own(cluster)).map(|known| known.source.object());
+    let lasting = [token.cloned(), authority, known.map(|known| known.nodes.object())];
+    let lasting = lasting.into_iter().flatten().map(|live| {
+        let wanted = render::lasting_secret(cluster, &ObjectName::of(&live).name);
+        (live, wanted)
+    });
+    let generated = seen.access.as_ref().map(|access| &access.generated);
+    let generated = generated.map(|file| (file.object(), render::secret(cluster, &file.name)));
+    let steps = lasting.chain(generated).filter_map(|(live, wanted)| {
+        let is_generated = live["metadata"]["labels"][names::MANAGED_BY] == names::OPERATOR;
+        (is_generated && !taken(cluster, &live) && !deleting(&live)).then_some(())?;
+        Some(Step::SetMetadata {
+            object: ObjectName::of(&live),
+            uid: live["metadata"]["uid"].as_str()?.to_owned(),
+            patch: Box::new(metadata::secret_patch(&live, &wanted)?),
+        })
+    });
+    steps.collect()
 }
 
 /// Objects of ours that are not wanted any more. A ConfigMap stays while a pod mounts it.

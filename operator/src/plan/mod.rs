@@ -31,6 +31,7 @@ pub mod rollout;
 pub mod shrink;
 pub mod status;
 pub mod step;
+mod tokens;
 pub mod unschedulable;
 pub mod user;
 pub mod view;
@@ -90,8 +91,6 @@ pub fn plan(seen: &Snapshot) -> Plan {
     refusals.extend(seen.blocked.clone().filter(|_| !sleeps).map(Refusal::PodBlocked));
     refusals.extend(volumes::growing(seen));
     let changing = steps.iter().any(|step| !step.asks_for_repair());
-    // First and unconditionally: nothing may hold up a revocation.
-    steps.splice(..0, access::step(seen));
     let found = Findings { view: &view, operation, refusals: &refusals, restored, changing };
     let status = status::status(seen, &found);
     let rests = ["Running", "Hibernated"].contains(&status.phase.as_str());
@@ -147,9 +146,6 @@ fn wished(
 /// than the ring, as after the API server was put back to an older state. A member that is being
 /// replaced needs none beside its successor.
 fn members(seen: &Snapshot, view: &View, rack: &str) -> i32 {
-    if view.majority().is_err() {
-        return 0;
-    }
     let running = view.newest().map_or(&[][..], |status| &status.operations);
     let lost = replace::lost(seen, view);
     let replaced = |id: NodeId| {
@@ -159,7 +155,14 @@ fn members(seen: &Snapshot, view: &View, rack: &str) -> i32 {
     };
     let here = view.members().filter(|row| row.rack == rack);
     let count = here.filter(|row| !replaced(row.id)).count();
-    i32::try_from(count).unwrap_or(i32::MAX)
+    let count = i32::try_from(count).unwrap_or(i32::MAX);
+    if view.majority().is_ok() {
+        return count;
+    }
+    // A minority may list members that have left, so only retained volumes get pods. Those may be
+    // the missing majority, and an extra pod removes nothing.
+    let volumes = seen.volumes.values().filter(|volume| volume.rack == rack && !volume.deleting);
+    count.min(volumes.map(|volume| volume.ordinal + 1).max().unwrap_or(0))
 }
 
 /// Is the operation one that takes a pod away for good, and past the point of turning back?
@@ -178,6 +181,7 @@ fn unusable(seen: &Snapshot, view: &View) -> Vec<Refusal> {
     let refused = seen.failures.iter().filter(|it| it.spec && it.generation == generation);
     refusals.extend(refused.map(|failure| Refusal::ObjectRefused(failure.message.clone())));
     refusals.extend(racks::elsewhere(seen, view));
+    refusals.extend(racks::unreachable_volumes(seen));
     if let Some(cluster) = view.cluster() {
         if cluster.cluster_name != spec.cluster_name {
             refusals.push(Refusal::OtherName {

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::refusal::Refusal;
-use super::view::View;
+use super::view::{View, initialized};
 use crate::crd::{KVClusterSpec, NodeStatus, OperationType, Rack, USUAL_WEIGHT};
 use crate::render;
 use crate::snapshot::{ObjectName, PodSeen, Snapshot};
@@ -108,6 +108,17 @@ pub fn elsewhere(seen: &Snapshot, view: &View) -> Vec<Refusal> {
         })
     });
     found.collect()
+}
+
+/// Refuses a new install in which no pod would find the retained volumes: it would form an empty cluster beside them.
+/// One volume in a rack of the spec is enough, since its node knows the other members.
+pub fn unreachable_volumes(seen: &Snapshot) -> Option<Refusal> {
+    let racks = render::racks::of(&seen.cluster.spec);
+    let mut retained = seen.volumes.values().filter(|volume| !volume.deleting);
+    let first = retained.clone().next().filter(|_| seen.sets.is_empty() && !initialized(seen))?;
+    let is_found = retained.any(|volume| racks.iter().any(|rack| rack.name == volume.rack));
+    (!is_found)
+        .then(|| Refusal::RetainedRack { claim: first.name.clone(), rack: first.rack.clone() })
 }
 
 /// Does the spec want this pod, by its rack and number?

@@ -71,6 +71,12 @@ pub enum Refusal {
          cluster is never formed twice: restore its volumes, or delete and recreate the KVCluster"
     )]
     VolumesLost(String),
+    /// A new cluster would be formed beside the data of an earlier one.
+    #[error(
+        "PVC {claim} was retained from rack {rack}, which the spec does not have: restore the earlier \
+         spec.topology.racks to use its data, or delete the retained PVCs to start an empty cluster"
+    )]
+    RetainedRack { claim: String, rack: String },
     /// An object of the same name belongs to someone else.
     #[error("{0} exists and belongs to another owner: remove it or choose another name")]
     NameTaken(String),
@@ -253,6 +259,7 @@ impl Refusal {
             Self::SeveralClusters(_) => "SeveralClusters",
             Self::ForeignVolume { .. } => "ForeignVolume",
             Self::VolumesLost(_) => "VolumesLost",
+            Self::RetainedRack { .. } => "RetainedRack",
             Self::NameTaken(_) | Self::SecretTaken { .. } => "NameTaken",
             Self::NotFormable(_) => "WaitingForNodes",
             Self::TooFewWorkers { .. } => "TooFewWorkers",
@@ -285,6 +292,7 @@ impl Refusal {
             | Self::ObjectRefused(_)
             | Self::OtherName { .. }
             | Self::OtherReplication { .. }
+            | Self::RetainedRack { .. }
             | Self::RackElsewhere { .. } => condition::VALID,
             Self::SeveralClusters(_)
             | Self::ForeignVolume { .. }
@@ -319,6 +327,20 @@ impl Refusal {
     /// Whether only a change of the spec lifts it: nothing is under way on its account.
     pub fn needs_the_user(&self) -> bool {
         matches!(self, Self::TooFewMachines { .. } | Self::TooLittleSpace { .. })
+    }
+
+    /// Whether waiting is certain not to help. Helm and Flux give up at once, and may roll back, so
+    /// this excludes what a Secret or a Kubernetes node that is still being created would resolve.
+    pub fn is_stalled(&self) -> bool {
+        self.condition() == condition::VALID
+            || self.needs_the_user()
+            || matches!(
+                self,
+                Self::SeveralClusters(_)
+                    | Self::VolumesLost(_)
+                    | Self::RestoreFailed { .. }
+                    | Self::RestoreOverData(_)
+            )
     }
 
     /// Whether nothing at all may be changed while it stands.

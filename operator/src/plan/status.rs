@@ -12,7 +12,9 @@ use kvasir_core::admin_api::{Liveness, NodeStatus as Row, Verdict};
 use super::desired::updated;
 use super::refusal::Refusal;
 use super::view::{View, initialized};
-use super::{access, certificates, hibernate, lost_workers, moves, rebalance, repair, volumes};
+use super::{
+    access, certificates, conditions, hibernate, lost_workers, moves, rebalance, repair, volumes,
+};
 use crate::crd::{
     KVClusterStatus, NodeState, NodeStatus, Operation, OperationStep, OperationType, RestoreStatus,
     RingStatus, RunPhase, condition,
@@ -55,11 +57,12 @@ pub fn status(seen: &Snapshot, found: &Findings) -> KVClusterStatus {
         restore: found.restored.clone(),
         tls: certificates::told(seen),
         access: Some(access::state(seen)),
+        operator_namespace: seen.surroundings.operator_namespace.clone(),
         ..KVClusterStatus::default()
     };
     let verdicts = Verdicts::of(seen, found, &status);
     status.phase = verdicts.phase(seen, found, &status).to_owned();
-    status.conditions = verdicts.conditions(seen);
+    status.conditions = verdicts.conditions(seen, status.nodes);
     status
 }
 
@@ -159,6 +162,7 @@ fn member_row(seen: &Snapshot, view: &View, row: &Row, old: Option<&NodeStatus>)
             worker_gone_since: None,
             partitions: 0,
             version: row.version.clone(),
+            access_file: old.map(|old| old.access_file.clone()).unwrap_or_default(),
         },
     };
     made.machine = row.machine.clone();
@@ -191,6 +195,7 @@ fn pod_row(
         worker_gone_since: None,
         partitions: 0,
         version: status.server_version.clone(),
+        access_file: access::loaded_by(pod).unwrap_or_default().to_owned(),
     }
 }
 
@@ -217,6 +222,8 @@ struct Verdicts {
     paused: Verdict3,
     pending: Verdict3,
     overdue: Verdict3,
+    revocation: Verdict3,
+    stalled: Verdict3,
     ready: Verdict3,
 }
 
@@ -250,6 +257,14 @@ impl Verdicts {
             },
             pending: pending(seen, found.view),
             overdue: overdue(seen, status),
+            revocation: match access::pending_revocation(seen) {
+                Some(pending) => yes(pending.reason, pending.message),
+                None => no("Enforced", "no node grants access that was taken away"),
+            },
+            stalled: match found.refusals.iter().find(|refusal| refusal.is_stalled()) {
+                Some(refusal) => yes(refusal.reason(), refusal.to_string()),
+                None => no("AsExpected", "no change of the spec is required"),
+            },
             ready: no("Unknown", ""),
         };
         verdicts.ready = verdicts.is_ready(seen, status);
@@ -311,23 +326,19 @@ impl Verdicts {
         }
     }
 
-    fn conditions(&self, seen: &Snapshot) -> Vec<Condition> {
+    fn conditions(&self, seen: &Snapshot, pods: i32) -> Vec<Condition> {
         let old = seen.cluster.status.as_ref().map_or(&[][..], |status| &status.conditions);
-        let all = condition::ALL.iter().map(|kind| {
-            let (status, reason, message) = self.verdict(kind);
-            let mut same = old.iter().filter(|old| old.type_ == *kind && old.status == *status);
-            Condition {
-                type_: (*kind).to_owned(),
-                status: (*status).to_owned(),
-                reason: reason.clone(),
-                message: message.chars().take(1_024).collect(),
-                observed_generation: seen.cluster.metadata.generation,
-                last_transition_time: same
-                    .next()
-                    .map_or(Time(seen.now), |old| old.last_transition_time.clone()),
+        let all = condition::ALL.map(|kind| match self.verdict(kind) {
+            (_, reason, message)
+                if kind == condition::READY && reason == condition::HIBERNATED && pods == 0 =>
+            {
+                conditions::hibernated(message)
+            }
+            (status, reason, message) => {
+                conditions::Verdict::new(kind, status, reason).saying(message)
             }
         });
-        all.collect()
+        conditions::conditions(all, old, seen.cluster.metadata.generation, seen.now)
     }
 
     fn verdict(&self, kind: &str) -> &Verdict3 {
@@ -340,6 +351,8 @@ impl Verdicts {
             condition::VALID => &self.valid,
             condition::PAUSED => &self.paused,
             condition::REPAIR_OVERDUE => &self.overdue,
+            condition::REVOCATION_PENDING => &self.revocation,
+            condition::STALLED => &self.stalled,
             _ => &self.pending,
         }
     }

@@ -67,8 +67,8 @@ pub enum Step {
         instead_of: String,
         data: SecretData,
     },
-    /// Let a Secret be deleted together with the `KVCluster`, or not any more.
-    OwnSecret { name: String, uid: String, owned: bool },
+    /// Change the metadata of a Secret or PVC by a merge patch.
+    SetMetadata { object: ObjectName, uid: String, patch: Box<Value> },
     /// Delete an object that is not wanted any more.
     Delete {
         object: ObjectName,
@@ -172,7 +172,9 @@ impl Step {
             Self::Apply(object) => format!("apply {}", name(object)),
             Self::CreateToken(object) => format!("create {}", name(object)),
             Self::MakeAuthority { secret, .. } => format!("create a CA in {}", name(secret)),
-            Self::OwnSecret { name, .. } => format!("apply the retention policy to Secret {name}"),
+            Self::SetMetadata { object, .. } => {
+                format!("update the metadata of {} {}", object.kind, object.name)
+            }
             Self::WriteCertificates { secret, .. } | Self::WriteAccess { secret, .. } => {
                 format!("write {}", name(secret))
             }
@@ -207,7 +209,7 @@ impl Step {
             Self::MakeAuthority { .. } => "make_authority",
             Self::WriteCertificates { .. } => "write_certificates",
             Self::WriteAccess { .. } => "write_access",
-            Self::OwnSecret { .. } => "own_secret",
+            Self::SetMetadata { .. } => "set_metadata",
             Self::Delete { .. } => "delete",
             Self::CreateJob(_) => "create_job",
             Self::DeleteJob { .. } => "delete_job",
@@ -233,7 +235,7 @@ impl Step {
                 | Self::MakeAuthority { .. }
                 | Self::WriteCertificates { .. }
                 | Self::WriteAccess { .. }
-                | Self::OwnSecret { .. }
+                | Self::SetMetadata { .. }
                 | Self::Delete { .. }
                 | Self::CreateJob(_)
                 | Self::DeleteJob { .. }
@@ -251,9 +253,7 @@ impl Step {
         let kinds = ["ConfigMap", "ServiceAccount"];
         match self {
             Self::Apply(object) => kinds.iter().any(|kind| object["kind"] == *kind),
-            Self::WriteCertificates { instead_of, .. } | Self::WriteAccess { instead_of, .. } => {
-                instead_of.is_empty()
-            }
+            Self::WriteCertificates { instead_of, .. } => instead_of.is_empty(),
             step => matches!(step, Self::CreateToken(_)),
         }
     }

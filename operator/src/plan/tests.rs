@@ -209,6 +209,7 @@ impl Scene {
             deleting: false,
         };
         let volume = |number: usize| VolumeSeen {
+            metadata: serde_json::Value::Null,
             name: format!("data-demo-default-{number}"),
             uid: format!("volume-{number}"),
             resource_version: "1".into(),

@@ -5,15 +5,16 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use super::refusal::Refusal;
 use super::step::Step;
 use crate::crd::{Keep, Rack};
-use crate::render;
 use crate::render::compare::amount;
-use crate::snapshot::Snapshot;
+use crate::render::{self, metadata};
+use crate::snapshot::{ObjectName, Snapshot};
 
 /// Steps that bring the claims to what the spec says.
 pub fn upkeep(seen: &Snapshot) -> Vec<Step> {
     let spec = &seen.cluster.spec;
     let goes_too = spec.storage.retention.when_deleted == Keep::Delete;
     let racks = render::racks::of(spec);
+    let wanted_metadata = render::volume_metadata(&seen.cluster);
     let mut steps = Vec::new();
     for volume in seen.volumes.values().filter(|volume| !volume.deleting) {
         let (name, uid) = (volume.name.clone(), volume.uid.clone());
@@ -29,6 +30,10 @@ pub fn upkeep(seen: &Snapshot) -> Vec<Step> {
         if small && pods.any(|pod| pod.volume == volume.name) {
             let (name, uid, size) = (name.clone(), uid.clone(), size.0.clone());
             steps.push(Step::GrowVolume { name, uid, size });
+        }
+        if let Some(patch) = metadata::patch(&volume.metadata, &wanted_metadata) {
+            let object = ObjectName::new("PersistentVolumeClaim", &name);
+            steps.push(Step::SetMetadata { object, uid: uid.clone(), patch: Box::new(patch) });
         }
         if volume.owned != goes_too {
             steps.push(Step::OwnVolume { name, uid, owned: goes_too });

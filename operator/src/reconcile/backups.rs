@@ -28,9 +28,17 @@ impl Operator {
         let Some(backup) = self.read::<KVBackup>(namespace, name).await? else { return Ok(None) };
         let old = backup.status.clone().unwrap_or_default();
         if old.phase.is_over() {
+            // One that ended before 0.8 lacks the conditions for Helm and Flux.
+            let status = Some(once::with_conditions(&backup, old, (self.clock)()));
+            if status != backup.status {
+                self.write(&KVBackup { status, ..backup }).await?;
+            }
             return Ok(None);
         }
         let cluster = self.read::<KVCluster>(namespace, &backup.spec.cluster).await?;
+        if self.is_managed_elsewhere(cluster.as_ref()) {
+            return Ok(Some(AT_REST));
+        }
         let client = &self.hands.client;
         let job = jobs::one(client, namespace, &job_name(name)).await?;
         let other = match job {
@@ -71,6 +79,10 @@ impl Operator {
         let client = &self.hands.client;
         let cluster_name = schedule.spec.cluster.clone();
         let cluster = self.read::<KVCluster>(namespace, &cluster_name).await?;
+        if self.is_managed_elsewhere(cluster.as_ref()) {
+            self.metrics.forget_schedule(namespace, name);
+            return Ok(Some(AT_REST));
+        }
         let cron = object(client, namespace, ("batch/v1", "CronJob"), &job_name(name)).await?;
         let jobs = jobs::of_schedule(client, (namespace, &cluster_name), name).await?;
         let seen = schedule::Seen { now: (self.clock)(), schedule, cluster, cron, jobs, refused };

@@ -29,12 +29,17 @@ impl Operator {
     ) -> Result<Option<Duration>, PassError> {
         let Some(resource) = self.read::<KVBucket>(namespace, name).await? else { return Ok(None) };
         let cluster = self.read::<KVCluster>(namespace, &resource.spec.cluster).await?;
+        if self.is_managed_elsewhere(cluster.as_ref()) {
+            return Ok(Some(AT_REST));
+        }
         let (reported, outcome) = match bucket::target(&resource, cluster.as_ref(), rival) {
             Ok(cluster) => self.configure(&resource, cluster).await?,
             Err(why) => (None, Err(why)),
         };
-        let requeue = if outcome.is_ok() { AT_REST } else { BUSY };
-        let status = bucket::status(&resource, reported.as_ref(), outcome, (self.clock)());
+        let is_hibernated = cluster.as_ref().is_some_and(|cluster| cluster.spec.hibernated);
+        let requeue = if outcome.is_ok() || is_hibernated { AT_REST } else { BUSY };
+        let status =
+            bucket::status(&resource, cluster.as_ref(), reported.as_ref(), outcome, (self.clock)());
         let old = resource.status.clone().unwrap_or_default();
         if status != old {
             let notes = events::changes(&old.conditions, &status.conditions);

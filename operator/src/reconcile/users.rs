@@ -23,15 +23,18 @@ impl Operator {
         let Some(user) = self.read::<KVUser>(namespace, name).await? else { return Ok(None) };
         let client = &self.hands.client;
         let cluster = self.read::<KVCluster>(namespace, &user.spec.cluster).await?;
+        if self.is_managed_elsewhere(cluster.as_ref()) {
+            return Ok(Some(user::AT_REST));
+        }
         let (file, ca) = match &cluster {
             Some(cluster) => {
                 (access::index(client, cluster).await?, secrets::ca(client, cluster).await?)
             }
             None => (None, None),
         };
-        let held = access::of_user(client, &user).await?;
-        let buckets = access::buckets(client, namespace, &held).await?;
-        let [tokens, connection] = held;
+        let [tokens, connection] = access::of_user(client, &user).await?;
+        let buckets = access::buckets(client, &user, cluster.as_ref(), &tokens).await?;
+        let supplied = access::supplied_token(client, &user).await?;
         let failed =
             |why| PassError::Write(ApplyError::Api { step: "create a token".to_owned(), why });
         let random = (self.hands.draw)().map_err(failed)?;
@@ -44,6 +47,7 @@ impl Operator {
             tokens,
             connection,
             buckets,
+            supplied,
             random,
             refused,
         };
@@ -51,7 +55,7 @@ impl Operator {
         let old = seen.user.status.clone().unwrap_or_default();
         if planned.status != old {
             let notes = events::changes(&old.conditions, &planned.status.conditions);
-            let user = KVUser { status: Some(planned.status), ..seen.user };
+            let user = KVUser { status: Some(planned.status), ..seen.user.clone() };
             self.write(&user).await?;
             self.say(&user, &notes).await;
         }
@@ -61,6 +65,11 @@ impl Operator {
                 self.hands.put_secret((&secret, &instead_of), data, "write a user's Secret"),
             )
             .await?;
+        }
+        if planned.is_lowered {
+            let message =
+                "spec.token.revision was lowered, which keeps the token: raise it to rotate";
+            self.say(&seen.user, &[events::Note::failed("RevisionLowered", message)]).await;
         }
         Ok(Some(planned.requeue))
     }

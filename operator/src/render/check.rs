@@ -6,6 +6,7 @@ use kvasir_certificates::Holder;
 use kvasir_core::quorum::LevelError;
 use serde_json::Value;
 
+use super::metadata::is_reserved;
 use super::{jobs, names, racks};
 use crate::crd::KVClusterSpec;
 
@@ -137,6 +138,8 @@ pub fn check(spec: &KVClusterSpec) -> Vec<Invalid> {
     for (part, entries) in [
         ("objectMetadata.labels", &given.labels),
         ("objectMetadata.annotations", &given.annotations),
+        ("storage.metadata.labels", &spec.storage.metadata.labels),
+        ("storage.metadata.annotations", &spec.storage.metadata.annotations),
         ("clientService.annotations", service),
     ] {
         let reserved = entries.keys().filter(|name| is_reserved(name));
@@ -216,13 +219,6 @@ fn metadata(value: &Value, found: &mut Vec<Invalid>) {
             }
         }
     }
-}
-
-/// Is it a label or an annotation by which the operator knows its objects?
-fn is_reserved(name: &str) -> bool {
-    let known = ["name", "instance", "managed-by"];
-    name.starts_with("kvasir.dev/")
-        || name.strip_prefix("app.kubernetes.io/").is_some_and(|last| known.contains(&last))
 }
 
 fn pod(value: &Value, found: &mut Vec<Invalid>) {

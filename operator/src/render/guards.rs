@@ -16,16 +16,17 @@ pub fn service_account(cluster: &KVCluster) -> Option<Value> {
     Some(account)
 }
 
-/// At most one node may be taken away on purpose at a time. A cluster of one node has no budget,
+/// By default one node may be evicted at a time. A cluster of one node has no budget,
 /// which would only block its worker's drain for good. A node that does not serve may always go. `spare` pods
 /// are missed by nobody, so that they use up nothing of it.
 pub fn disruption_budget(cluster: &KVCluster, spare: usize) -> Option<Value> {
-    if cluster.spec.nodes < 2 {
+    let asked = cluster.spec.disruption_budget;
+    if cluster.spec.nodes < 2 || !asked.enabled {
         return None;
     }
     let mut budget = object(cluster, "policy/v1", "PodDisruptionBudget", names::cluster(cluster));
     budget["spec"] = json!({
-        "maxUnavailable": 1 + spare,
+        "maxUnavailable": asked.max_unavailable.unsigned_abs() as usize + spare,
         "unhealthyPodEvictionPolicy": "AlwaysAllow",
         "selector": {"matchLabels": names::selector(cluster)},
     });

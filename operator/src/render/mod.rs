@@ -12,6 +12,7 @@ mod config;
 mod guards;
 mod hash;
 pub mod jobs;
+pub mod metadata;
 pub mod names;
 mod network;
 mod overlay;
@@ -78,19 +79,31 @@ pub fn token_secret(cluster: &KVCluster) -> Value {
 /// An empty Secret that is retained if the volumes are.
 pub fn lasting_secret(cluster: &KVCluster, name: &str) -> Value {
     let mut secret = secret(cluster, name);
-    if cluster.spec.storage.retention.when_deleted == Keep::Retain
-        && let Some(metadata) = secret["metadata"].as_object_mut()
-    {
-        metadata.remove("ownerReferences");
+    if cluster.spec.storage.retention.when_deleted == Keep::Retain {
+        // Argo CD prunes an object that has no owner, if it has the instance label.
+        let unowned = json!({"ownerReferences": null, "labels": {names::INSTANCE: null}});
+        metadata::merge(&mut secret["metadata"], &unowned);
     }
     secret
 }
 
 /// A Secret of the cluster, with nothing in it.
 pub fn secret(cluster: &KVCluster, name: &str) -> Value {
-    let mut secret = object(cluster, "v1", "Secret", name);
+    secret_with(cluster, name, &ObjectMetadata::default())
+}
+
+fn secret_with(cluster: &KVCluster, name: &str, extra: &ObjectMetadata) -> Value {
+    let mut secret = bare_object(cluster, "v1", "Secret", name);
     secret["type"] = json!("Opaque");
+    metadata::add(&mut secret, &[&cluster.spec.object_metadata, extra]);
     secret
+}
+
+/// The labels and annotations that the spec gives a PVC.
+pub fn volume_metadata(cluster: &KVCluster) -> Value {
+    let mut volume = json!({});
+    metadata::add(&mut volume, &[&cluster.spec.storage.metadata]);
+    volume
 }
 
 /// Name of the ConfigMap that pods should mount. Others of this cluster may go once no pod mounts
@@ -119,7 +132,13 @@ pub fn is_foreign(kind: &str) -> bool {
 }
 
 fn object(cluster: &KVCluster, api_version: &str, kind: &str, name: &str) -> Value {
-    let mut object = json!({
+    let mut object = bare_object(cluster, api_version, kind, name);
+    add_metadata(&mut object, &cluster.spec.object_metadata);
+    object
+}
+
+fn bare_object(cluster: &KVCluster, api_version: &str, kind: &str, name: &str) -> Value {
+    json!({
         "apiVersion": api_version,
         "kind": kind,
         "metadata": {
@@ -128,9 +147,7 @@ fn object(cluster: &KVCluster, api_version: &str, kind: &str, name: &str) -> Val
             "labels": names::labels(cluster),
             "ownerReferences": [owner(cluster)],
         },
-    });
-    add_metadata(&mut object, &cluster.spec.object_metadata);
-    object
+    })
 }
 
 /// Puts labels and annotations into an object or a template; `check` refuses those that the operator sets.

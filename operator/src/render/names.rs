@@ -22,6 +22,10 @@ pub const SCHEDULE: &str = "kvasir.dev/backup-schedule";
 pub const USER: &str = "kvasir.dev/user";
 /// Label of everything that the operator creates.
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
+/// Label of the objects that have an owner: the name of the `KVCluster`.
+pub const INSTANCE: &str = "app.kubernetes.io/instance";
+/// Annotation of a Secret or PVC: the keys of the labels and annotations that came from the spec.
+pub const ADDED_METADATA: &str = "kvasir.dev/added-metadata";
 /// Annotation of a pod, or of a Job: hash of what a person asked for in its template.
 pub const INPUTS: &str = "kvasir.dev/inputs";
 /// Annotation of a template and of the pods that are made from it: when `kubectl rollout restart` was last called.
@@ -154,7 +158,7 @@ pub fn labels(owner: &KVCluster) -> Map<String, Value> {
     let labels = json!({
         CLUSTER: cluster(owner),
         "app.kubernetes.io/name": "kvasir",
-        "app.kubernetes.io/instance": cluster(owner),
+        INSTANCE: cluster(owner),
         MANAGED_BY: OPERATOR,
     });
     match labels {

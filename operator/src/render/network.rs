@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{names, object};
-use crate::crd::{KVCluster, ServiceType};
+use crate::crd::{KVCluster, ServiceType, TlsLevel};
 use crate::snapshot::Surroundings;
 
 /// The headless Service: a name for every pod, also while it is not ready, since nodes must find
@@ -35,7 +35,7 @@ pub fn clients(cluster: &KVCluster) -> Value {
         "selector": names::selector(cluster),
         "ports": [{
             "name": "http", "port": names::HTTP, "targetPort": "http", "protocol": "TCP",
-            "appProtocol": "http",
+            "appProtocol": app_protocol(cluster),
         }],
     });
     if asked.redis {
@@ -51,6 +51,24 @@ pub fn clients(cluster: &KVCluster) -> Value {
         }
     }
     service
+}
+
+/// What a service mesh may assume of the client port; `tcp` if that takes both plaintext and TLS.
+fn app_protocol(cluster: &KVCluster) -> &'static str {
+    let Some(tls) = &cluster.spec.tls else { return "http" };
+    let in_force = cluster.status.as_ref().and_then(|status| status.tls.as_ref());
+    let level = match in_force {
+        _ if !tls.is_kept() => TlsLevel::Prefer,
+        Some(state) => state.clients,
+        // TLS is being added to running nodes.
+        None if cluster.cluster_id().is_some() => TlsLevel::Prefer,
+        None => tls.levels().clients,
+    };
+    match level {
+        TlsLevel::Off => "http",
+        TlsLevel::Prefer => "tcp",
+        TlsLevel::Require => "https",
+    }
 }
 
 /// The NetworkPolicy, if it is wanted. Probes come from the worker and are not covered by policies.

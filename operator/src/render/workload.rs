@@ -6,7 +6,7 @@
 
 use serde_json::{Value, json};
 
-use super::{add_metadata, config, hash, names, object, overlay, racks};
+use super::{add_metadata, config, hash, names, object, overlay, racks, volume_metadata};
 use crate::crd::{KVCluster, Rack, USUAL_WEIGHT};
 
 /// Where the volume is mounted.
@@ -80,6 +80,14 @@ fn claim(cluster: &KVCluster, rack: &Rack, live: Option<&Value>) -> Value {
             "resources": {"requests": {"storage": size}},
         },
     });
+    // Provisioners and admission policies read these when a PVC is created.
+    let first = live.map(|set| set["spec"]["volumeClaimTemplates"][0].clone());
+    let added = first.unwrap_or_else(|| volume_metadata(cluster));
+    for part in ["labels", "annotations"] {
+        for (key, value) in added["metadata"][part].as_object().into_iter().flatten() {
+            claim["metadata"][part][key] = value.clone();
+        }
+    }
     if let Some(class) = class {
         claim["spec"]["storageClassName"] = json!(class);
     }

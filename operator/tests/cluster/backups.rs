@@ -90,7 +90,12 @@ async fn a_backup_waits_for_its_cluster_and_is_made_once() {
         (&json!("2026-01-01T00-10-00Z"), &json!(1000))
     );
     assert_eq!(condition(&status, "Complete"), held("True", "Succeeded"));
+    assert_eq!(condition(&status, "Ready").0, "True");
     bench.delete("jobs", "one-backup");
+    // As 0.7 left it.
+    bench.change("kvbackups", "one", |it| {
+        it["status"]["conditions"].as_array_mut().unwrap().truncate(2);
+    });
     assert_eq!(bench.back_up(&life, "one").await, status);
     assert_eq!(bench.names("jobs"), Vec::<String>::new(), "no second one is made");
     assert_eq!(bench.violations(), Vec::<String>::new());
@@ -106,12 +111,14 @@ async fn a_backup_says_what_it_waits_for_and_why_it_failed() {
     let status = bench.back_up(&life, "one").await;
     assert_eq!(status["phase"], "Running");
     assert!(status["message"].as_str().unwrap().contains(message), "{status}");
+    assert_eq!(condition(&status, "Ready"), held("False", "Running"));
     bench.outcome("one-backup", Outcome::Fails("the bucket `backups` does not exist"));
     bench.world.settle();
     let status = bench.back_up(&life, "one").await;
     assert_eq!(status["phase"], "Failed");
     assert_eq!(status["message"], "the bucket `backups` does not exist");
     assert_eq!(condition(&status, "Failed"), held("True", "Failed"));
+    assert_eq!(condition(&status, "Stalled"), held("True", "Failed"));
 }
 
 #[tokio::test]
@@ -152,6 +159,7 @@ async fn a_schedule_tells_of_successes_failures_and_their_absence() {
     assert_eq!(condition(&status, "BackupOverdue"), held("False", "InTime"));
     let cron = bench.object("cronjobs", "nightly-backup").expect("it is made");
     assert_eq!(cron["spec"]["concurrencyPolicy"], "Forbid");
+    assert_eq!(condition(&bench.keep_schedule(&life).await, "Ready"), held("True", "Applied"));
     let writes = life.process.writes();
     bench.keep_schedule(&life).await;
     assert_eq!(life.process.writes(), writes, "nothing changed, so nothing is written");
@@ -204,6 +212,7 @@ async fn a_schedule_that_kubernetes_refuses_says_so() {
     life.operator.keep_schedule(NS, "nightly", refused).await.expect("a pass");
     let status = bench.object("kvbackupschedules", "nightly").unwrap()["status"].clone();
     assert_eq!(condition(&status, "Valid"), held("False", "ObjectRefused"));
+    assert_eq!(condition(&status, "Stalled"), held("True", "ObjectRefused"));
 }
 
 #[tokio::test]

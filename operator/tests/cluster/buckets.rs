@@ -10,7 +10,7 @@ use crate::moving::{document, held, rest};
 use crate::operator::{Bench, NAME, NS};
 
 /// One pass; returns the status.
-async fn keep(bench: &Bench, name: &str) -> Value {
+pub async fn keep(bench: &Bench, name: &str) -> Value {
     let read = |name: &str| {
         serde_json::from_value::<KVBucket>(bench.object("kvbuckets", name).expect("a KVBucket"))
             .expect("a KVBucket")
@@ -70,6 +70,9 @@ async fn atomic_changes_only_when_the_resource_names_it() {
     for (spec, expected) in [
         (json!({"cluster": NAME, "ttlSeconds": 60}), Atomic::All),
         (json!({"cluster": NAME, "atomic": "off"}), Atomic::Off),
+        (json!({"cluster": NAME, "atomic": "conditional"}), Atomic::Conditional),
+        // What YAML makes of an unquoted `off`.
+        (json!({"cluster": NAME, "atomic": false}), Atomic::Off),
     ] {
         bench.change("kvbuckets", "locks", |it| it["spec"] = spec);
         keep(&bench, "locks").await;
@@ -92,7 +95,9 @@ async fn impossible_settings_change_nothing_and_say_why() {
     ] {
         spec["cluster"] = json!(NAME);
         bench.ask("kvbuckets", name, spec);
-        assert_eq!(condition(&keep(&bench, name).await, "Ready"), held("False", reason), "{name}");
+        let status = keep(&bench, name).await;
+        assert_eq!(condition(&status, "Ready"), held("False", reason), "{name}");
+        assert_eq!(condition(&status, "Stalled"), held("True", reason), "{name}");
     }
     assert_eq!(document(&bench), before);
 }

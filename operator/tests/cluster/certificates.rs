@@ -277,6 +277,22 @@ async fn a_new_ca_is_published_for_a_day_before_it_is_used() {
 }
 
 #[tokio::test]
+async fn a_reinstall_keeps_the_overlap_of_a_ca_and_starts_with_its_own_levels() {
+    let bench = Bench::formed(|spec| spec["tls"] = json!({})).await;
+    let old = held(&bench, "demo-tls", "tls.crt");
+    bench.delete("secrets", "demo-authority");
+    bench.rest(&mut bench.life(None)).await;
+    bench.delete("kvclusters", NAME);
+    bench.world.settle();
+    bench.create(|spec| spec["tls"] = json!({"clients": "Require"}));
+    bench.pass(&mut bench.life(None)).await;
+    assert!(held(&bench, "demo-tls", "levels").contains("http: require"), "before the first pod");
+    bench.rest(&mut bench.life(None)).await;
+    assert_eq!((held(&bench, "demo-tls", "tls.crt"), authorities(&bench)), (old, 2));
+    nothing_went_wrong(&bench);
+}
+
+#[tokio::test]
 async fn the_ca_and_the_admin_token_last_as_long_as_the_volumes() {
     let policy = |keep: &'static str| {
         move |spec: &mut Value| {
@@ -285,7 +301,9 @@ async fn the_ca_and_the_admin_token_last_as_long_as_the_volumes() {
     };
     let bench = Bench::formed(policy("Delete")).await;
     let ca = held(&bench, "demo-tls", "ca.crt");
-    for (keep, left) in [("Retain", &["demo-admin", "demo-authority"][..]), ("Delete", &[])] {
+    for (keep, left) in
+        [("Retain", &["demo-admin", "demo-authority", "demo-tls"][..]), ("Delete", &[])]
+    {
         bench.edit(policy(keep));
         bench.rest(&mut bench.life(None)).await;
         assert_eq!(held(&bench, "demo-tls", "ca.crt"), ca);

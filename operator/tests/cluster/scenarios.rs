@@ -182,7 +182,8 @@ async fn a_cluster_sleeps_and_wakes_with_all_that_it_had() {
     assert_eq!(bench.names("pods"), Vec::<String>::new());
     assert_eq!(bench.names("persistentvolumeclaims").len(), 5);
     assert_eq!((bench.status()["phase"].as_str(), members()), (Some("Hibernated"), before.clone()));
-    assert_eq!(bench.condition("Ready"), held("False", "Hibernated"));
+    assert_eq!(bench.condition("Hibernated"), held("True", "Hibernated"));
+    assert_eq!(bench.condition("Ready"), held("", ""), "Helm would wait for it");
     assert_eq!(bench.condition("Degraded").0, "False");
     let mut life = bench.life(None);
     bench.rest(&mut life).await;
@@ -365,6 +366,42 @@ async fn a_new_install_on_kept_volumes_finds_the_cluster() {
     assert_eq!(bench.world.nodes().formed, 1);
     assert_eq!(bench.condition("Ready").0, "True");
     assert_eq!(bench.violations(), Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn a_smaller_install_gives_all_retained_volumes_a_pod_and_then_shrinks() {
+    for (before, after) in [(6, 3), (3, 1)] {
+        let sized = |nodes: i32| {
+            move |spec: &mut Value| {
+                spec["nodes"] = json!(nodes);
+                spec["topology"] = json!({"allowMultipleNodesPerWorker": true});
+                spec["replication"] = json!({"factors": [{"datacenter": "dc1", "factor": after}]});
+            }
+        };
+        let bench = Bench::formed(sized(before)).await;
+        bench.delete("kvclusters", NAME);
+        bench.world.settle();
+        bench.create(sized(after));
+        bench.rest(&mut bench.life(None)).await;
+        assert_eq!(bench.condition("Ready").0, "True", "{:#}", bench.status());
+        let members = bench.status()["ring"]["members"].clone();
+        assert_eq!((members, bench.world.nodes().formed), (json!(after), 1));
+        assert_eq!(bench.violations(), Vec::<String>::new());
+    }
+}
+
+#[tokio::test]
+async fn no_empty_cluster_is_formed_beside_the_retained_volumes_of_another_rack() {
+    let bench = Bench::formed(|_| {}).await;
+    bench.delete("kvclusters", NAME);
+    bench.world.settle();
+    bench.create(|spec| spec["topology"] = json!({"racks": [{"name": "other"}]}));
+    bench.rest(&mut bench.life(None)).await;
+    assert_eq!(bench.condition("Stalled"), held("True", "RetainedRack"));
+    bench.edit(|spec| spec["topology"]["racks"] = json!([]));
+    bench.rest(&mut bench.life(None)).await;
+    assert_eq!(bench.condition("Ready").0, "True", "{:#}", bench.status());
+    assert_eq!((bench.world.nodes().formed, bench.violations()), (1, vec![]));
 }
 
 #[tokio::test]

@@ -18,18 +18,18 @@ use crate::world::secret_text;
 /// A token of the hand-written file.
 const OPS: &str = "kv1.ops.secret";
 
-fn locked(spec: &mut Value) {
+pub fn locked(spec: &mut Value) {
     (spec["access"], spec["tls"]) = (json!({}), json!({"clients": "Require"}));
     spec["clientService"] = json!({"redis": true});
 }
 
-fn may_write(bucket: &str) -> Value {
+pub fn may_write(bucket: &str) -> Value {
     json!([{"bucket": bucket, "may": ["read", "write"]}])
 }
 
 impl Bench {
     /// A cluster whose hand-written file has the user `ops`, beside the KVUser `shop`.
-    async fn with_both_sources() -> Self {
+    pub async fn with_both_sources() -> Self {
         let bench = Self::new();
         bench.write_file(
             &json!({"users": {"ops": {"tokens": [hash(OPS)], "grants": may_write("*")}}})
@@ -44,7 +44,7 @@ impl Bench {
         bench
     }
 
-    fn put_secret(&self, name: &str, file: &str, text: &str) {
+    pub fn put_secret(&self, name: &str, file: &str, text: &str) {
         self.world.api.with_store(|store| {
             let key = key("secrets", NS, name);
             store.remove(&key);
@@ -52,16 +52,16 @@ impl Bench {
         });
     }
 
-    fn write_file(&self, text: &str) {
+    pub fn write_file(&self, text: &str) {
         self.put_secret("users", "access.yaml", text);
     }
 
-    fn add_user(&self, name: &str) {
+    pub fn add_user(&self, name: &str) {
         self.ask("kvusers", name, json!({"cluster": NAME, "grants": may_write("carts")}));
     }
 
     /// A new operator process, so many hours later, that draws distinct tokens.
-    fn later(&self, hours: i64) -> Life {
+    pub fn later(&self, hours: i64) -> Life {
         let mut life = self.life(None);
         let (now, api) =
             ((life.operator.clock)() + SignedDuration::from_hours(hours), self.world.api.clone());
@@ -72,7 +72,7 @@ impl Bench {
     }
 
     /// Passes over the cluster and its users until nothing changes.
-    async fn converge(&self, hours: i64) {
+    pub async fn converge(&self, hours: i64) {
         let mut life = self.later(hours);
         for _ in 0..30 {
             let before = self.now();
@@ -87,23 +87,23 @@ impl Bench {
         panic!("the users do not come to rest");
     }
 
-    fn connection(&self, user: &str, key: &str) -> Option<String> {
+    pub fn connection(&self, user: &str, key: &str) -> Option<String> {
         secret_text(&self.object("secrets", &format!("{user}-kvasir"))?, key)
     }
 
-    fn token(&self, user: &str) -> String {
+    pub fn token(&self, user: &str) -> String {
         self.connection(user, "KVASIR_TOKEN").expect("a connection Secret")
     }
 
-    fn accepting(&self, token: &str) -> usize {
+    pub fn accepting(&self, token: &str) -> usize {
         self.world.nodes().accepting(token, "carts")
     }
 
-    fn reason(&self, user: &str) -> String {
+    pub fn reason(&self, user: &str) -> String {
         condition(&self.object("kvusers", user).expect("a KVUser")["status"], "Ready").1
     }
 
-    fn set_token(&self, token: Value) {
+    pub fn set_token(&self, token: Value) {
         self.change("kvusers", "shop", |user| user["spec"]["token"] = token);
     }
 }
@@ -163,13 +163,15 @@ async fn every_node_accepts_the_published_token_in_any_order_of_events() {
         let mut published = std::collections::BTreeSet::new();
         for step in 0..400 {
             match random.random_range(0..40) {
-                0..2 => bench.set_token(json!({"revision": step, "overlapSeconds": 0})),
+                0..2 => bench.set_token(json!({"revision": step, "overlapSeconds": 1})),
                 2 => bench
                     .world
                     .api
                     .with_store(|store| store.remove(&key("secrets", NS, "shop-kvasir-tokens"))),
-                3..10 => drop(bench.pass(&mut bench.later(0)).await),
-                10..24 => drop(bench.later(0).operator.keep_user(NS, "shop", None).await.unwrap()),
+                3..10 => _ = bench.pass(&mut bench.later(step)).await,
+                10..24 => {
+                    drop(bench.later(step).operator.keep_user(NS, "shop", None).await.unwrap())
+                }
                 _ => {
                     bench.world.holds().blind =
                         bench.names("pods").into_iter().filter(|_| random.random()).collect();

@@ -135,9 +135,10 @@ tests:
       - {series: 'kvasir_operator_backup_overdue{kvcluster="ns/demo",schedule="nightly"}', values: '1x120'}
       - {series: 'kvasir_access_file_stale{namespace="ns",kvasir_dev_cluster="demo",pod="a"}', values: '1x120'}
       - {series: 'kvasir_operator_access_invalid{kvcluster="ns/demo"}', values: '1x120'}
+      - {series: 'kvasir_operator_revocation_pending_seconds{kvcluster="ns/demo"}', values: '0+60x120'}
     promql_expr_test:
-      # All 25 of them: none of its nodes is there to say what it is.
-      - {expr: 'count(count by (alertname) (ALERTS{alertstate="firing"}))', eval_time: 2h, exp_samples: [{labels: '{}', value: 25}]}
+      # All 26 of them: none of its nodes is there to say what it is.
+      - {expr: 'count(count by (alertname) (ALERTS{alertstate="firing"}))', eval_time: 2h, exp_samples: [{labels: '{}', value: 26}]}
     alert_rule_test:
       - eval_time: 2h
         alertname: KvasirServesNothing

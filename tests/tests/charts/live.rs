@@ -216,3 +216,21 @@ fn an_upgrade_lowers_security_only_on_request() {
     );
     assert_eq!(with(&["secure=false", "spec.unauthenticated=true"])[0]["spec"].get("access"), None);
 }
+
+#[test]
+#[ignore = "needs helm: tests/run slow"]
+fn a_release_holds_no_token_field_that_its_values_did_not_set() {
+    let installed = upgrade(&serve(&[]), "kvasir-cluster", &["secure=true"]);
+    let rendered = |token: Value, patched: Value| {
+        let mut live: Vec<Value> =
+            installed.iter().map(|it| of_release("demo", it.clone())).collect();
+        let user = live.iter_mut().find(|it| it["kind"] == "KVUser").expect("the chart's user");
+        user["spec"]["token"] = token;
+        user["metadata"]["managedFields"] =
+            json!([{"manager": "kubectl-patch", "fieldsV1": {"f:spec": {"f:token": patched}}}]);
+        kind(&upgrade(&serve(&live), "kvasir-cluster", &[]), "KVUser")[0]["spec"]["token"].clone()
+    };
+    assert_eq!(rendered(json!({"revision": 0, "overlapSeconds": 86_400}), json!({})), Value::Null);
+    let rotated = json!({"revision": 2, "overlapSeconds": 60});
+    assert_eq!(rendered(rotated, json!({"f:revision": {}})), json!({"overlapSeconds": 60}));
+}

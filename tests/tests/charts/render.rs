@@ -69,7 +69,7 @@ fn the_operator() {
         std::fs::read_dir(charts().join("../crds")).expect("crds/").count()
     );
     for crd in definitions {
-        assert_eq!(crd["metadata"]["annotations"]["helm.sh/resource-policy"], "keep");
+        is_never_pruned(crd);
         let name = crd["metadata"]["name"].as_str().expect("a name");
         let written = text(&charts().join(format!("../crds/{name}.yaml")));
         let written: Value = serde_yaml::from_str(&written).expect("YAML");
@@ -121,6 +121,15 @@ fn the_operator() {
     restricted(pod);
     let monitored = render("kvasir-operator", &["monitoring.podMonitor=true"]);
     assert_eq!(kind(&monitored, "PodMonitor").len(), 1);
+    let guarded = render("kvasir-operator", &["disruptionBudget.enabled=true"]);
+    assert_eq!([objects, guarded].map(|all| kind(&all, "PodDisruptionBudget").len()), [0, 1]);
+}
+
+fn is_never_pruned(object: &Value) {
+    let annotations = &object["metadata"]["annotations"];
+    assert_eq!(annotations["helm.sh/resource-policy"], "keep");
+    assert_eq!(annotations["argocd.argoproj.io/sync-options"], "Prune=false,Delete=false");
+    assert_eq!(annotations["kustomize.toolkit.fluxcd.io/prune"], "disabled");
 }
 
 /// What the roles that Kubernetes has for the users of a namespace take over for its KVClusters.
@@ -209,7 +218,7 @@ fn the_cluster() {
     let named = render("kvasir-cluster", &named);
     let cluster = kind(&named, "KVCluster")[0];
     assert_eq!(cluster["metadata"]["name"], "other");
-    assert_eq!(cluster["metadata"]["annotations"]["helm.sh/resource-policy"], "keep");
+    is_never_pruned(cluster);
     assert_eq!(
         (&cluster["spec"]["clusterName"], &cluster["spec"]["image"]),
         (&"prod".into(), &"k:1".into())
@@ -246,6 +255,7 @@ fn what_the_schemas_refuse() {
     cluster("spec.replication.readQuorum=0", "readQuorum");
     cluster("spec.updateStrategy.type=Sometimes", "updateStrategy");
     cluster("prometheusRule=true", "prometheusRule");
+    cluster("spec.objectMetadata.labels.owner=team@example.org", "owner");
     cluster("name=Upper", "name");
     cluster("surprise=1", "surprise");
     refused("kvasir-cluster", "name=a23456789-123456789-123456789-123456789-1", "40");
@@ -294,5 +304,7 @@ fn one_value_locks_the_cluster_and_the_notes_warn_without_it() {
             &["install", "demo", "kvasir-cluster", "--dry-run=client", "--set", set],
         ));
         assert!(notes.contains("NOTES:") && notes.contains("is OPEN") == warns, "{notes}");
+        let upgrade = "upgrade demo charts/kvasir-cluster --reuse-values --set secure=true";
+        assert_eq!(notes.contains(upgrade), warns, "{notes}");
     }
 }

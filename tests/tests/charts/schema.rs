@@ -71,7 +71,10 @@ fn values_schema() -> Value {
             "app": {
                 "type": "object",
                 "additionalProperties": false,
-                "properties": {"grants": user["grants"], "token": user["token"]}
+                "properties": {
+                    "grants": user["grants"], "token": user["token"],
+                    "tokenFrom": user["tokenFrom"], "secretMetadata": user["secretMetadata"],
+                }
             },
             "spec": spec,
             "prometheusRule": {

@@ -364,7 +364,7 @@ const OPERATOR: &[Row] = &[
     ("metrics", &[]),
     ("lease", &[]),
     ("server", &["metrics"]),
-    ("reconcile", &["crd", "snapshot", "plan", "observe", "apply", "events", "metrics"]),
+    ("reconcile", &["access", "crd", "snapshot", "plan", "observe", "apply", "events", "metrics"]),
     (
         "controller",
         &["crd", "snapshot", "render", "plan", "observe", "apply", "metrics", "reconcile"],

@@ -5,7 +5,7 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
 
 use crate::crd::{KVBackup, KVBackupStatus, KVCluster, RunPhase, condition};
-use crate::plan::conditions::{Verdict, conditions};
+use crate::plan::conditions::{Verdict, conditions, readiness};
 use crate::render::jobs;
 use crate::snapshot::{JobSeen, JobState};
 
@@ -51,7 +51,7 @@ pub fn plan(seen: &Seen) -> (KVBackupStatus, Option<Value>) {
             }
         },
     };
-    (told(seen, status), job)
+    (with_conditions(&seen.backup, status, seen.now), job)
 }
 
 /// The Job to delete, so that the next pass creates it from the cluster's corrected spec.
@@ -109,16 +109,28 @@ fn of_job(job: &JobSeen) -> KVBackupStatus {
     }
 }
 
-fn told(seen: &Seen, mut status: KVBackupStatus) -> KVBackupStatus {
+/// The status with the conditions of its phase.
+pub fn with_conditions(
+    backup: &KVBackup,
+    mut status: KVBackupStatus,
+    now: Timestamp,
+) -> KVBackupStatus {
     let is = |phase: RunPhase| if status.phase == phase { "True" } else { "False" };
     let reason = format!("{:?}", status.phase);
     let verdict = |kind, status| Verdict::new(kind, status, &reason);
     let complete = verdict("Complete", is(RunPhase::Succeeded)).saying(&status.message);
     let why = if status.phase == RunPhase::Failed { status.message.as_str() } else { "" };
     let failed = verdict("Failed", is(RunPhase::Failed)).saying(why);
-    let before = seen.backup.status.as_ref().map_or(&[][..], |status| &status.conditions);
-    let generation = seen.backup.metadata.generation;
-    status.conditions = conditions([complete, failed], before, generation, seen.now);
+    let outcome = match status.phase {
+        RunPhase::Succeeded => Ok("the backup is complete".to_owned()),
+        RunPhase::Failed => Err(("Failed", status.message.clone())),
+        RunPhase::Pending => Err(("Pending", status.message.clone())),
+        RunPhase::Running => Err(("Running", status.message.clone())),
+    };
+    let verdicts = [complete, failed].into_iter().chain(readiness(&outcome, None));
+    let before = backup.status.as_ref().map_or(&[][..], |status| &status.conditions);
+    let generation = backup.metadata.generation;
+    status.conditions = conditions(verdicts, before, generation, now);
     status.message = status.message.chars().take(1_000).collect();
     status.observed_generation = generation;
     status

@@ -8,7 +8,7 @@ use super::cron;
 use crate::crd::{
     BackupFailure, BackupMade, KVBackupSchedule, KVBackupScheduleStatus, KVCluster, condition,
 };
-use crate::plan::conditions::{Verdict, conditions};
+use crate::plan::conditions::{NotReady, Verdict, conditions, readiness};
 use crate::render::{compare, jobs};
 use crate::snapshot::{JobSeen, JobState};
 
@@ -42,7 +42,26 @@ pub fn plan(seen: &Seen) -> (KVBackupScheduleStatus, Option<Value>) {
     let before = seen.schedule.status.as_ref().map_or(&[][..], |status| &status.conditions);
     let generation = seen.schedule.metadata.generation;
     let overdue = overdue(seen, &status);
-    status.conditions = conditions([valid, overdue, degraded(seen)], before, generation, seen.now);
+    let stuck = stuck(seen);
+    let outcome = match (valid.clone().err().or(stuck.clone()), &changed) {
+        (Some(why), _) => Err(why),
+        (None, Some(_)) => Err(("Updating", "applying the CronJob".to_owned())),
+        (None, None) => Ok("backups are scheduled".to_owned()),
+    };
+    let valid = match valid {
+        Ok(()) => {
+            Verdict::new(condition::VALID, "True", "Accepted").saying("backups are scheduled")
+        }
+        Err((reason, message)) => Verdict::new(condition::VALID, "False", reason).saying(&message),
+    };
+    let degraded = match stuck {
+        Some((reason, why)) => Verdict::new(condition::DEGRADED, "True", reason).saying(&why),
+        None => {
+            Verdict::new(condition::DEGRADED, "False", "AsExpected").saying("no problems detected")
+        }
+    };
+    let verdicts = [valid, overdue, degraded].into_iter().chain(readiness(&outcome, None));
+    status.conditions = conditions(verdicts, before, generation, seen.now);
     status.observed_generation = generation;
     (status, changed)
 }
@@ -57,33 +76,30 @@ pub fn superseded(seen: &Seen) -> Option<&JobSeen> {
     own.find(|job| jobs::is_superseded(job, &cron["spec"]["jobTemplate"]))
 }
 
-fn degraded(seen: &Seen) -> Verdict {
-    match seen.jobs.iter().find(|job| job.is_stuck()) {
-        Some(job) => Verdict::new(condition::DEGRADED, "True", "JobStuck").saying(&format!(
-            "Job {} cannot start: {}; it is deleted when the schedule or the cluster's spec.jobs is corrected",
-            job.name, job.trouble
-        )),
-        None => Verdict::new(condition::DEGRADED, "False", "AsExpected").saying("no problems detected"),
-    }
+fn stuck(seen: &Seen) -> Option<NotReady> {
+    let job = seen.jobs.iter().find(|job| job.is_stuck())?;
+    let message = format!(
+        "Job {} cannot start: {}; it is deleted when the schedule or the cluster's spec.jobs is corrected",
+        job.name, job.trouble
+    );
+    Some(("JobStuck", message))
 }
 
-fn valid(seen: &Seen, taken: bool) -> Verdict {
-    let no =
-        |reason, message: String| Verdict::new(condition::VALID, "False", reason).saying(&message);
+fn valid(seen: &Seen, taken: bool) -> Result<(), NotReady> {
     let name = &seen.schedule.spec.cluster;
     match &seen.refused {
         _ if seen.cluster.is_none() => {
-            no("ClusterMissing", format!("there is no KVCluster {name} in this namespace"))
+            Err(("ClusterMissing", format!("there is no KVCluster {name} in this namespace")))
         }
         _ if taken => {
             let name = crate::render::names::backup(
                 seen.schedule.metadata.name.as_deref().unwrap_or_default(),
             );
             let help = "remove it, or give this KVBackupSchedule another name";
-            no("NameTaken", format!("CronJob {name} belongs to another owner: {help}"))
+            Err(("NameTaken", format!("CronJob {name} belongs to another owner: {help}")))
         }
-        Some(why) => no("ObjectRefused", why.clone()),
-        None => Verdict::new(condition::VALID, "True", "Accepted").saying("backups are scheduled"),
+        Some(why) => Err(("ObjectRefused", why.clone())),
+        None => Ok(()),
     }
 }
 

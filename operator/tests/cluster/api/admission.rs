@@ -22,6 +22,10 @@ pub const FIXED: &str = "fixed";
 
 /// Refuses what a real API server would.
 pub fn admit(kind: Kind, before: Option<&Value>, after: &Value) -> Answer<()> {
+    let mut labels = after["metadata"]["labels"].as_object().into_iter().flatten();
+    if let Some((_, value)) = labels.find(|(_, value)| value.to_string().contains('@')) {
+        return Err(Failure::invalid(format!("metadata.labels: Invalid value: {value}")));
+    }
     match kind.name {
         "StatefulSet" => stateful_set(before, after),
         "PersistentVolumeClaim" => claim(before, after),

@@ -94,8 +94,11 @@ fn claims(store: &mut Store, set: &Key, object: &Value, ordinal: u64) {
                     labels[label] = value.clone();
                 }
             }
-            let body = json!({"metadata": {"labels": labels}, "spec": template["spec"],
+            let mut body = json!({"metadata": {"labels": labels}, "spec": template["spec"],
                 "status": {"phase": "Bound"}});
+            if let Some(annotations) = template["metadata"].get("annotations") {
+                body["metadata"]["annotations"] = annotations.clone();
+            }
             store.create(claim, body).expect("looked a line ago");
         }
     }

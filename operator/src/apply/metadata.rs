@@ -1,0 +1,46 @@
+//! Changes the metadata of a Secret or PVC, if it still has the UID that was seen.
+
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
+use kube::ResourceExt;
+use kube::api::{Patch, PatchParams};
+use serde_json::{Value, json};
+
+use super::secrets::params;
+use super::{ApplyError, Hands, of};
+use crate::crd::KVCluster;
+use crate::render::metadata::merge;
+use crate::snapshot::ObjectName;
+
+impl Hands {
+    pub(super) async fn set_metadata(
+        &self,
+        cluster: &KVCluster,
+        (ObjectName { kind, name }, uid): (&ObjectName, &str),
+        patch: &Value,
+        words: &str,
+    ) -> Result<(), ApplyError> {
+        let failed = |error| of(error, words, name);
+        if kind != "Secret" {
+            let mut patch = json!({"metadata": patch});
+            patch["metadata"]["uid"] = json!(uid);
+            let options =
+                PatchParams { field_manager: params().field_manager, ..PatchParams::default() };
+            let claims = self.api::<PersistentVolumeClaim>(cluster);
+            return claims
+                .patch(name, &options, &Patch::Merge(patch))
+                .await
+                .map(drop)
+                .map_err(failed);
+        }
+        // The operator may update Secrets, but not patch them.
+        let secrets = self.api::<Secret>(cluster);
+        let read = secrets.get_opt(name).await.map_err(failed)?;
+        let same = read.filter(|secret| secret.uid().as_deref() == Some(uid));
+        let mut secret = same.ok_or_else(|| ApplyError::Changed(format!("Secret {name}")))?;
+        let mut metadata = json!(secret.metadata);
+        merge(&mut metadata, patch);
+        secret.metadata =
+            serde_json::from_value(metadata).map_err(|_| ApplyError::Defect(words.to_owned()))?;
+        secrets.replace(name, &params(), &secret).await.map(drop).map_err(failed)
+    }
+}
