@@ -6,14 +6,25 @@ on:
     paths: ["node/**", "operator/**", "charts/**", "crds/**", "tests/**", "Cargo.lock", ".github/workflows/kind.yml"]
 permissions:
   contents: read
+env:
+  RUSTUP_TOOLCHAIN: 1.95.0
+  KIND_VERSION: v0.33.0
 jobs:
   kind:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
-      - name: Rust
-        run: rustup toolchain install stable --profile minimal
+      - uses: actions/setup-go@v5
+        with:
+          go-version: 1.26.8
+          cache: false
+      - name: Rust, Helm and kind
+        run: |
+          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+          GOBIN=$RUNNER_TEMP/bin go install "sigs.k8s.io/kind@$KIND_VERSION"
+          { tests/kube/helm; echo "$RUNNER_TEMP/bin"; } >>"$GITHUB_PATH"
+      # The version of kind determines that of Kubernetes.
       - name: Cluster
         run: kind create cluster --name kvasir --config tests/kube/kind.yaml --wait 120s
       - name: Suite

@@ -33,6 +33,23 @@ pub fn kill_worker(name: &str) {
     script("worker", &["kill", name]);
 }
 
+/// A worker of the local cluster whose kubelet is stopped until this is dropped. Its pods keep running.
+pub struct StoppedKubelet(String);
+
+impl StoppedKubelet {
+    /// Stops it.
+    pub fn of(worker: &str) -> Self {
+        script("worker", &["stop-kubelet", worker]);
+        Self(worker.to_owned())
+    }
+}
+
+impl Drop for StoppedKubelet {
+    fn drop(&mut self) {
+        start_worker(&self.0);
+    }
+}
+
 /// Boots a worker and waits until Kubernetes sees it.
 pub fn start_worker(name: &str) {
     script("worker", &["start", name]);

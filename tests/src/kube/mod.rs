@@ -18,7 +18,9 @@ pub use client::{Said, command, helm, kubectl, try_kubectl, until};
 pub use cluster::{Kvc, OPERATOR, install_operator, uninstall_operator};
 pub use documents::{Document, Documents};
 pub use forward::Forward;
-pub use ground::{Scenario, fresh_volumes, kill_worker, local_ground, start_worker, top};
+pub use ground::{
+    Scenario, StoppedKubelet, fresh_volumes, kill_worker, local_ground, start_worker, top,
+};
 pub use journal::Journal;
 pub use load::{LoadPod, Recent};
 pub use record::{Written, operator_calls, written};

@@ -47,6 +47,16 @@ fn bad_specs() -> Vec<(&'static str, Value, &'static str)> {
         ("2^31 nodes", with("nodes", json!(2_147_483_648_i64)), "less than or equal to 512"),
         ("an unknown field", with("nodez", json!(3)), "nodez"),
         ("an over-long name", named(&long), "40 characters"),
+        (
+            "a label that no object could have",
+            with("objectMetadata", json!({"labels": {"owner": "team@example.org"}})),
+            "spec.objectMetadata.labels.owner",
+        ),
+        (
+            "a key with a space",
+            with("objectMetadata", json!({"annotations": {"a b": ""}})),
+            "a key must be",
+        ),
         ("no size", with("storage", json!({})), "size"),
     ]
 }

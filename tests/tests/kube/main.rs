@@ -6,6 +6,7 @@ mod changes;
 mod connect;
 mod datacenters;
 mod encryption;
+mod gitops;
 mod gone;
 mod guide;
 mod images;

@@ -1,4 +1,4 @@
-//! Operator, charts and nodes of 0.6 are upgraded to the checkout under load. `tests/run kube upgrade` builds them.
+//! Operator, charts and nodes of the previous version are upgraded to the checkout under load. `tests/run kube upgrade` builds them.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::pages::{Shell, definition_is_gone};
 
 const WELL: Duration = Duration::from_secs(280);
 
-/// A locked cluster as 0.6 had it, and a hand-made Secret for the load.
+/// A locked cluster with a hand-written access file, and a hand-made Secret for the load.
 const INSTALL: &str = r#"
 hash=$(kvasir token new load --out token)
 kubectl create secret generic users \
@@ -31,14 +31,22 @@ fn a_locked_cluster_of_the_previous_version_is_upgraded_without_loss() {
     let shell = Shell::new(&scenario);
     shell.run(INSTALL);
     let kvc = Kvc { scenario: &scenario, name: "demo".to_owned() };
-    assert_eq!(kvc.object()["status"]["version"], "0.6.0");
+    let old = shell.run("$KVASIR_KUBE_OLD/kvasir --version").out.replace("kvasir", "");
+    assert!(
+        kvc.object()["status"]["version"] == old.trim() && old.trim() != env!("CARGO_PKG_VERSION")
+    );
     let load = LoadPod::connect(&scenario, "load", 2_000, &["--strict"]);
 
     let before = kvc.identities();
     shell.run("helm upgrade kvasir-operator charts/kvasir-operator --set image.tag=dev --wait");
     until("the new operator has taken over", WELL, || {
         let status = kvc.object()["status"].clone();
-        if status["access"]["mode"] == "Locked" { Ok(()) } else { Err(status.to_string()) }
+        let is_new = status["operatorNamespace"] == scenario.namespace;
+        if is_new && status["access"]["mode"] == "Locked" {
+            Ok(())
+        } else {
+            Err(status.to_string())
+        }
     });
     kvc.stays(&before, Duration::from_secs(15));
 
@@ -56,7 +64,7 @@ fn a_locked_cluster_of_the_previous_version_is_upgraded_without_loss() {
 
     shell.run("helm uninstall demo --wait --timeout 120s");
     shell.run("kubectl wait pod -l kvasir.dev/cluster=demo --for=delete --timeout=2m");
-    scenario.kubectl(&["get", "secret", "demo-authority", "demo-admin"]);
+    scenario.kubectl(&["get", "secret", "demo-authority", "demo-admin", "demo-tls"]);
     shell.run("helm uninstall kvasir-operator --wait --timeout 120s");
     scenario.remove();
 }
