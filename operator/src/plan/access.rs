@@ -17,9 +17,15 @@ use crate::crd::{AccessMode, AccessState, KVCluster, KVUser, condition};
 use crate::render::{self, names};
 use crate::snapshot::{PodSeen, Snapshot};
 
+const SECRET_MAX_BYTES: usize = 1 << 20;
+
 /// The file as it should be, with only the users that are `allowed`. None until there has been a valid hand-written
 /// one: its users would be locked out.
-fn merged(seen: &AccessSeen, allowed: impl Fn(&str) -> bool) -> Option<Result<Generated, String>> {
+fn merged(
+    seen: &AccessSeen,
+    allowed: impl Fn(&str) -> bool,
+    now: Timestamp,
+) -> Option<Result<Generated, String>> {
     let present = seen.generated.content.as_ref();
     let previous = |managed: bool| {
         let present = present?;
@@ -43,16 +49,25 @@ fn merged(seen: &AccessSeen, allowed: impl Fn(&str) -> bool) -> Option<Result<Ge
     let names = managed.keys().cloned().collect();
     users.extend(managed);
     users.retain(|name, _| allowed(name));
-    Some(Generated::new(AccessFile { users }, &names))
+    Some(Generated::new(AccessFile { users }, &names).and_then(|file| {
+        let file = match present {
+            Some(present) => file.after(present, now),
+            None => file,
+        };
+        match file.data().values().map(String::len).sum::<usize>() {
+            ..=SECRET_MAX_BYTES => Ok(file),
+            bytes => Err(format!("it would take {bytes} bytes, and a Secret holds 1 MiB")),
+        }
+    }))
 }
 
 /// The next version of the file, if it is out of date.
 fn update(seen: &AccessSeen, now: Timestamp) -> Option<Generated> {
-    let whole = merged(seen, |_| true)?;
+    let whole = merged(seen, |_| true, now)?;
     let Some(present) = &seen.generated.content else { return whole.ok() };
     // If the new users do not fit, the others can still lose their access.
-    let known = || merged(seen, |name| present.file.users.contains_key(name))?.ok();
-    Some(whole.ok().or_else(known)?.after(present, now)).filter(|next| next != present)
+    let known = || merged(seen, |name| present.file.users.contains_key(name), now)?.ok();
+    whole.ok().or_else(known).filter(|next| next != present)
 }
 
 /// Writes the file if it is out of date.
@@ -140,7 +155,7 @@ pub fn refusal(seen: &Snapshot) -> Option<Refusal> {
         }
         _ => format!(
             "cannot generate the access file; remove users or grants: {}",
-            merged(access, |_| true)?.err()?
+            merged(access, |_| true, seen.now)?.err()?
         ),
     }))
 }

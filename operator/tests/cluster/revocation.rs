@@ -1,11 +1,12 @@
 //! Taking access away waits for nothing, and is reported until every running node enforces it.
 
+use kvasir_operator::access::hash;
 use serde_json::json;
 
 use crate::api::Fault;
 use crate::api::failure::Failure;
 use crate::moving::held;
-use crate::operator::{Bench, Life, NS};
+use crate::operator::{Bench, Life, NAME, NS};
 use crate::users::may_write;
 
 const LAGGING: &str = "demo-default-1";
@@ -152,4 +153,24 @@ async fn a_node_that_does_not_respond_may_still_grant_what_it_last_had() {
     bench.delete("kvusers", "shop");
     bench.converge(0).await;
     assert!(bench.message("RevocationPending").contains("the kubelet of w0"));
+}
+
+#[tokio::test]
+async fn new_users_that_do_not_fit_the_secret_stop_no_revocation() {
+    let bench = Bench::with_both_sources().await;
+    let token = bench.token("shop");
+    let grants =
+        Vec::from_iter((0..256).map(|n| json!({"bucket": format!("{n:a>255}"), "may": ["read"]})));
+    for number in 0..15 {
+        let name = format!("large-{number}");
+        bench.ask("kvusers", &name, json!({"cluster": NAME, "grants": grants}));
+        bench.change("kvusers", &name, |user| {
+            user["status"] = json!({"tokenHashes": [hash(&name)]})
+        });
+    }
+    bench.delete("kvusers", "shop");
+    bench.pass(&mut bench.later(0)).await;
+    bench.world.turn();
+    assert_eq!(bench.accepting(&token), 0);
+    assert!(bench.message("Degraded").contains("a Secret holds 1 MiB"), "{}", bench.status());
 }
