@@ -407,3 +407,15 @@ fn one_admin_port_shows_six_nodes_with_one_down() {
     };
     assert!((0..100).any(is_complete), "{}", admin(&dev, "/v1/activity?step=60", ""));
 }
+
+#[test]
+fn too_few_open_files_are_reported_in_readable_lines_and_before_a_pgo_build() {
+    let with_few_files = |command: String| {
+        let output = Command::new("sh").args(["-c", &format!("ulimit -n 300; {command}")]).output();
+        String::from_utf8(output.unwrap().stderr).unwrap()
+    };
+    let said = with_few_files(format!("'{KVASIR}' dev --base-port {} --exec true", free_base()));
+    assert!(said.contains("the open file limit is 300") && !said.contains("\\n"), "{said}");
+    let said = with_few_files(format!("'{}/pgo/build'", env!("CARGO_MANIFEST_DIR")));
+    assert!(said.contains("--ulimit nofile=") && !said.contains("1 of 3"), "{said}");
+}

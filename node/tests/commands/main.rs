@@ -5,6 +5,7 @@
 mod backup;
 mod dev;
 mod owners;
+mod plugin;
 mod ports;
 mod readme;
 mod reference;

@@ -89,7 +89,7 @@ codes! {
     TokenExposed "token_exposed" 403 "A token was sent in plaintext from another machine."
         "Use HTTPS and a new token, or set access.allow_plain on the nodes."
     NotAllowed "not_allowed" 403 "Permission denied."
-        "Grant the permission in the access file on every node."
+        "Grant the permission in the user's KVUser, or else in the access file of every node."
     ForeignPage "foreign_page" 403 "Cross-site browser requests are not allowed."
         "Add the page's origin to http.origins, or use a non-browser client."
     UnknownRoute "unknown_route" 404 "There is no such route."

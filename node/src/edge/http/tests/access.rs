@@ -67,6 +67,7 @@ fn each_user_does_what_the_file_says() {
         let said = refused.json();
         assert_eq!((&said["right"], &said["bucket"]), (&"write".into(), &"other".into()));
         assert_eq!(said["may_be_stored"], false);
+        assert!(said.to_string().contains("KVUser"), "the operator generates the file: {said}");
         let required = bench.get(CART, "").await;
         assert_eq!(
             (required.code().as_str(), required.header("www-authenticate")),
