@@ -13,7 +13,7 @@ use kvasir_config::AccessFile;
 use super::conditions::holding;
 use super::{Refusal, Step};
 use crate::access::{self, AccessSeen, Generated};
-use crate::crd::{AccessMode, AccessState, KVCluster, KVUser, condition};
+use crate::crd::{AccessMode, AccessState, KVCluster, KVUser, NodeStatus, condition};
 use crate::render::{self, names};
 use crate::snapshot::{PodSeen, Snapshot};
 
@@ -94,26 +94,32 @@ pub struct PendingRevocation {
 }
 
 /// The revocation that has been pending the longest. Unlike a new token, it concerns every running node: one that has
-/// left the Service keeps its open connections.
+/// left the Service keeps its open connections, and one whose pod was deleted by force may still run.
 pub fn pending_revocation(seen: &Snapshot) -> Option<PendingRevocation> {
     let access = seen.access.as_ref()?;
     let (name, present) = (&access.generated.name, access.generated.content.as_ref());
     let status = seen.cluster.status.as_ref()?;
     let noticed = holding(&status.conditions, condition::REVOCATION_PENDING)
         .map_or(seen.now, |pending| pending.last_transition_time.0);
+    // Nothing is known about a version that is not in the history.
+    let revoked_since =
+        |loaded: &str| match present.and_then(|file| Some((file, file.index.age_of(loaded)?))) {
+            Some((file, age)) => file.index.first_revocation(age),
+            None => Some(noticed),
+        };
     let running = seen.pods.values().filter(|pod| pod.running && pod.access_secret == *name);
     let lagging = running.filter_map(|pod| {
         let row = status.node_statuses.iter().find(|row| row.pod == pod.name);
         let last_reported = row.map(|row| row.access_file.as_str()).filter(|file| !file.is_empty());
-        let loaded = loaded_by(pod).or(last_reported)?;
-        // Nothing is known about a version that is not in the history.
-        let since = match present.and_then(|file| Some((file, file.index.age_of(loaded)?))) {
-            Some((file, age)) => file.index.first_revocation(age)?,
-            None => noticed,
-        };
-        Some((since, pod))
+        Some((revoked_since(loaded_by(pod).or(last_reported)?)?, lagging_advice(pod)))
     });
-    let oldest = lagging.min_by_key(|(since, _)| *since);
+    let orphans = status
+        .node_statuses
+        .iter()
+        .filter(|row| !row.access_file.is_empty() && runs_without_pod(seen, row));
+    let orphans =
+        orphans.filter_map(|row| Some((revoked_since(&row.access_file)?, orphan_advice(row))));
+    let oldest = lagging.chain(orphans).min_by_key(|(since, _)| *since);
     let is_unwritten = match (present, update(access, seen.now)) {
         (Some(present), Some(next)) => !next.file.keeps_access_of(&present.file),
         _ => present.is_none() && oldest.is_some(),
@@ -125,12 +131,29 @@ pub fn pending_revocation(seen: &Snapshot) -> Option<PendingRevocation> {
             format!("removed access still works, because Secret {name} is not updated: {why}");
         return Some(PendingRevocation { since: noticed, reason: "NotWritten", message });
     }
-    let (since, PodSeen { name, worker, .. }) = oldest?;
-    let message = format!(
+    oldest.map(|(since, message)| PendingRevocation { since, reason: "NotLoaded", message })
+}
+
+/// Whether the other nodes hear from a member that responds in no pod.
+fn runs_without_pod(seen: &Snapshot, member: &NodeStatus) -> bool {
+    let reports = || seen.pods.values().filter_map(PodSeen::status);
+    let mut rows = reports().flat_map(|status| &status.nodes);
+    reports().all(|status| status.answered_by.to_string() != member.node_id)
+        && rows.any(|row| row.liveness.is_up() && row.id.to_string() == member.node_id)
+}
+
+fn lagging_advice(PodSeen { name, worker, .. }: &PodSeen) -> String {
+    format!(
         "{name} may still grant removed access, until the kubelet of {worker} updates its Secret; if that takes more \
-         than two minutes, restart that kubelet or shut its machine down"
-    );
-    Some(PendingRevocation { since, reason: "NotLoaded", message })
+         than two minutes, restart that kubelet, or shut its machine down and then delete the pod with --force"
+    )
+}
+
+fn orphan_advice(NodeStatus { pod, machine, .. }: &NodeStatus) -> String {
+    format!(
+        "the node of {pod} still runs on {machine} without its pod, and may grant removed access: restart the \
+         kubelet there or shut the machine down"
+    )
 }
 
 /// Why a change of users would not reach the nodes.

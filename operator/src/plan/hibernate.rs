@@ -8,10 +8,11 @@ use super::{desired, shrinks};
 use crate::snapshot::{ObjectName, Snapshot};
 
 /// Does the spec want it to sleep? A node that has left, and whose pod is about to go, comes first: the other
-/// changes go on where they were.
+/// changes go on where they were. A paused cluster keeps the pods that it has.
 pub fn wanted_now(seen: &Snapshot) -> bool {
     let journal = seen.cluster.status.as_ref().and_then(|status| status.operation.as_ref());
-    seen.cluster.spec.hibernated && !journal.is_some_and(shrinks)
+    let keeps_pods = seen.cluster.spec.paused && seen.sets.values().any(|set| set.replicas > 0);
+    seen.cluster.spec.hibernated && !keeps_pods && !journal.is_some_and(shrinks)
 }
 
 /// The objects as they should be, with no pods.

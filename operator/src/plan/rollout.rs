@@ -109,7 +109,14 @@ fn quiet(seen: &Snapshot, view: &View, pod: &PodSeen) -> Result<(), String> {
     if super::access::refusal(seen).is_some() {
         return Err("the access file cannot be used: see the Degraded condition".to_owned());
     }
-    view.healthy()?;
+    let has_unplaced = seen.pods.values().any(|other| other.worker.is_empty());
+    view.healthy().map_err(|why| match has_unplaced && makes_room(seen, pod) {
+        true => format!(
+            "{why}. If its pod needs the Kubernetes node of an older pod that does not share it, \
+             delete that older pod, which briefly stops a second node"
+        ),
+        false => why,
+    })?;
     if view.newest().is_some_and(|status| status.partitions.moving > 0) {
         return Err("data is moving between nodes".to_owned());
     }

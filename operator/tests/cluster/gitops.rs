@@ -77,6 +77,17 @@ async fn deleting_a_cluster_wakes_its_users_and_buckets() {
 }
 
 #[tokio::test]
+async fn a_paused_cluster_is_available_although_its_spec_says_hibernated() {
+    let bench = Bench::with_both_sources().await;
+    bench.edit(|spec| (spec["paused"], spec["hibernated"]) = (json!(true), json!(true)));
+    bench.converge(0).await;
+    assert_eq!(
+        (bench.condition("Available"), bench.names("pods").len()),
+        (held("True", "Serving"), 3)
+    );
+}
+
+#[tokio::test]
 async fn nothing_is_unready_because_its_cluster_is_hibernated() {
     let bench = Bench::with_both_sources().await;
     bench.edit(|spec| spec["hibernated"] = json!(true));

@@ -156,6 +156,28 @@ async fn a_node_that_does_not_respond_may_still_grant_what_it_last_had() {
 }
 
 #[tokio::test]
+async fn a_node_that_outlives_its_pod_keeps_the_revocation_pending() {
+    let bench = Bench::with_both_sources().await;
+    let mut life = bench.later(0);
+    bench.world.holds().blind.insert(LAGGING.to_owned());
+    bench.delete("kvusers", "shop");
+    bench.rounds(&mut life, 3).await;
+    // Until the world takes a turn, no kubelet stops the node.
+    bench.world.api.with_store(|store| _ = store.remove(&crate::api::key("pods", NS, LAGGING)));
+    for _ in 0..3 {
+        bench.pass(&mut life).await;
+        assert!(
+            bench.message("RevocationPending").contains("without its pod"),
+            "{}",
+            bench.status()
+        );
+    }
+    bench.world.holds().blind.clear();
+    bench.converge(0).await;
+    assert_eq!(bench.condition("RevocationPending").0, "False");
+}
+
+#[tokio::test]
 async fn new_users_that_do_not_fit_the_secret_stop_no_revocation() {
     let bench = Bench::with_both_sources().await;
     let token = bench.token("shop");

@@ -81,8 +81,22 @@ fn until_judged(scenario: &Scenario, expected: &[&str]) {
     });
 }
 
+/// The conditions of a cluster whose node is down, written out to save the wait for them.
+fn a_node_that_is_down_is_a_fault(kvc: &Kvc<'_>) {
+    let mut object = kvc.object();
+    object["status"]["conditions"] = json!([
+        {"type": "Ready", "status": "False", "reason": "Degraded"},
+        {"type": "Progressing", "status": "True", "reason": "WaitingForNodes"},
+        {"type": "Degraded", "status": "True", "reason": "MembersDown"},
+    ]);
+    let program = std::env::var("KVASIR_HEALTH").expect("KVASIR_HEALTH is set by tests/run kube");
+    let said = command(&program, &[&health_check()], &json!({"items": [object]}).to_string());
+    assert_eq!(said.out.trim(), "KVCluster/db InProgress Degraded", "{}", said.err);
+}
+
 fn each_resource_is_judged_correctly(kvc: &Kvc<'_>, shell: &Shell) {
     let scenario = kvc.scenario;
+    a_node_that_is_down_is_a_fault(kvc);
     scenario.apply(RESOURCES);
     for kind in ["KVBucket", "KVUser", "KVBackupSchedule"] {
         until_judged(

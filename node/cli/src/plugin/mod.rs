@@ -196,6 +196,7 @@ fn restart(kubectl: &Kubectl, name: &str) -> Result<ExitCode, Failure> {
     if cluster["spec"]["hibernated"] == true {
         return Err(is_hibernated(kubectl, name));
     }
+    warn_if_paused(&cluster, name);
     // The API server defaults the field, so it is absent only with a CRD before 0.7.
     let next = if let Some(revision) = cluster["spec"]["restartRevision"].as_i64() {
         let patch = serde_json::json!({"spec": {"restartRevision": revision + 1}}).to_string();
@@ -212,8 +213,14 @@ fn restart(kubectl: &Kubectl, name: &str) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
+fn warn_if_paused(cluster: &serde_json::Value, name: &str) {
+    if cluster["spec"]["paused"] == true {
+        eprintln!("warning: {name} is paused, so nothing happens until spec.paused is false");
+    }
+}
+
 fn hibernate(kubectl: &Kubectl, name: &str, hibernated: bool) -> Result<ExitCode, Failure> {
-    kubectl.cluster(name)?;
+    warn_if_paused(&kubectl.cluster(name)?, name);
     let patch = serde_json::json!({"spec": {"hibernated": hibernated}}).to_string();
     kubectl.answer(&["patch", "kvc", name, "--type=merge", "--patch", &patch])?;
     let place = kubectl.options();
