@@ -170,17 +170,37 @@ proptest! {
                 copies.write(at, T, change);
             }
         }
+        let stamped_ms = at.map(|at| T + copies.ahead_ms[at]).into_iter().min().unwrap_or(T);
         let end = Key::of(&copies.settled(), T);
         // A life that is over deletes the key.
         let wrote = |what: &What| matches!(what, What::Set(..) | What::Delete | What::Write(..) | What::Live(Until::Time(T)));
         let written = keys.iter().zip(&steps).filter(|((_, told), step)| told.done && wrote(&step.what));
-        let written: Vec<Option<Bytes>> = written.map(|((key, _), _)| key.value()).collect();
+        let mut written: Vec<Option<Bytes>> = written.map(|((key, _), _)| key.value()).collect();
+        // A SET whose timestamp is past the deadline ends the TTL that the other write has kept.
+        let keeps_ttl = |one: usize| matches!(steps[one].what, What::Write(..) | What::Set(_, Until::Kept));
+        let sets_ttl = |one: usize| keys[one].1.done && matches!(steps[one].what, What::Set(..)) && !keeps_ttl(one);
+        let kept = (0..2).filter(|one| keeps_ttl(*one) && sets_ttl(1 - one));
+        written.extend(kept.map(|one| keys[one].0.clone().later(stamped_ms).value()));
         // A life alone never brings a value back, and never takes away one that it had not read.
         match written[..] {
             [] => prop_assert_eq!(end.value(), before.value()),
             _ => prop_assert!(written.contains(&end.value()), "{:?} of {:?}", end.value(), written),
         }
     }
+}
+
+#[test]
+fn an_append_that_wins_over_a_concurrent_set_expires_with_the_ttl_that_it_kept() {
+    let mut copies = Copies::new();
+    run(&mut copies, 0, T, &[step(What::Set("a".into(), Until::Time(T + 50)), Only::Always)]);
+    let read = copies.read(0);
+    let (mut set, mut append) = (Key::of(&read, T), Key::of(&read, T));
+    set.take(&step(What::Set("new".into(), Until::Ever), Only::Always));
+    append.take(&step(What::Write(None, "b".into()), Only::Always));
+    // Both timestamps are past the deadline, and that of the append is the later one.
+    copies.write(1, T, set.change(&read).unwrap());
+    copies.write(2, T, append.change(&read).unwrap());
+    assert_eq!(Key::of(&copies.settled(), T).value(), None);
 }
 
 #[test]
