@@ -27,7 +27,8 @@ First steps:
   kvasir get default cart/42
   kvasir status
 
-Exit codes: 0 ok, 1 error, 2 usage, 3 not found, 4 quorum not reached or unavailable, 5 siblings."
+Exit codes: 0 ok, 1 error, 2 usage, 3 not found, 4 quorum not reached or unavailable, 5 siblings,
+6 condition failed, 7 import skipped keys."
 )]
 struct Arguments {
     #[command(subcommand)]

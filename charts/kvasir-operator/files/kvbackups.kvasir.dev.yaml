@@ -57,6 +57,11 @@ spec:
                 maximum: 2592000.0
                 minimum: 60.0
                 type: integer
+              allowWithoutQuorum:
+                description: >-
+                  Saves what the surviving nodes hold after a majority was lost, like `kvasir
+                  backup create -r one`. Recent writes and whole partitions may be missing.
+                type: boolean
               buckets:
                 description: Kvasir buckets to back up. If empty, all buckets.
                 items:

@@ -13,6 +13,8 @@ use super::failure::Failure;
 
 /// Holds the token itself.
 const TOKEN: &str = "KVASIR_ADMIN_TOKEN";
+/// The same in the operator's connection Secret. The other two take precedence.
+const USER_TOKEN: &str = "KVASIR_TOKEN";
 /// Names the file that holds it.
 const TOKEN_FILE: &str = "KVASIR_TOKEN_FILE";
 /// A longer file holds no token, but something that was meant for another option.
@@ -26,7 +28,7 @@ pub struct Credentials {
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
     /// Bearer token. Visible to other users in the process list, so prefer --token-file
-    /// [env: KVASIR_ADMIN_TOKEN]
+    /// [env: KVASIR_ADMIN_TOKEN, KVASIR_TOKEN]
     #[arg(long, value_name = "TOKEN", conflicts_with = "token_file")]
     pub token: Option<String>,
     /// Use TLS and verify servers against the CA certificates in this file
@@ -145,7 +147,10 @@ impl Credentials {
         if let Some(token) = set(TOKEN) {
             return checked(&token.to_string_lossy(), TOKEN).map(Some);
         }
-        set(TOKEN_FILE).map(|file| read(Path::new(&file))).transpose()
+        if let Some(file) = set(TOKEN_FILE) {
+            return read(Path::new(&file)).map(Some);
+        }
+        set(USER_TOKEN).map(|token| checked(&token.to_string_lossy(), USER_TOKEN)).transpose()
     }
 }
 
@@ -219,6 +224,9 @@ mod tests {
         assert_eq!(told(flags(None, Some(named)), &both), "named");
         assert_eq!(told(flags(None, None), &both), "direct");
         assert_eq!(told(flags(None, None), &one), "set");
+        let user = |name: &str| (name == USER_TOKEN).then(|| "user".into());
+        assert_eq!(told(flags(None, None), &user), "user");
+        assert_eq!(told(flags(None, None), &|name| one(name).or(user(name))), "set");
         assert_eq!(told(flags(None, None), &|_| None), "");
     }
 

@@ -106,6 +106,11 @@ pub fn grouped(number: u64) -> String {
     out
 }
 
+/// A number with a noun whose plural ends in s: `1 key`, `2,000 keys`.
+pub fn counted(number: u64, noun: &str) -> String {
+    format!("{} {noun}{}", grouped(number), if number == 1 { "" } else { "s" })
+}
+
 /// Bytes with a binary unit and one decimal.
 pub fn bytes(count: u64) -> String {
     const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];

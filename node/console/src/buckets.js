@@ -63,7 +63,7 @@ export function buckets() {
   const load = async () => {
     try {
       const { all, isComplete } = await readBuckets();
-      const columns = ["Bucket", "Keys.num", "Size.num", "Conflicts", "Read / write", "Durability", "Default TTL"];
+      const columns = ["Bucket", "Keys.num", "Size.num", "Mode", "Read / write", "Durability", "Default TTL"];
       content = () => [
         !isComplete && notice("warn", "Some partitions could not be counted, so these numbers are too low."),
         card(
@@ -189,7 +189,7 @@ export function bucket(bucket, prefix, cursor) {
       ["Keys", `${isComplete ? "" : "at least "}${count(usage?.keys ?? 0)}`],
       ["With a TTL", count(usage?.expiring ?? 0)],
       ["Size", size(usage?.bytes ?? 0)],
-      ["Conflicts", MODES[settings.mode] ?? settings.mode],
+      ["Mode", MODES[settings.mode] ?? settings.mode],
       ["Read / write", `${settings.r} / ${settings.w}`],
       ["Quorums", settings.sloppy ? "sloppy" : "strict"],
       ["Durability", settings.durability],

@@ -9,7 +9,7 @@ import { POLL, nameOf, readCluster } from "./cluster.js";
 import { badge, h, icon, patch, sentence } from "./dom.js";
 import { asText, duration, fromUrl } from "./format.js";
 import { KeyView } from "./key.js";
-import { overview } from "./overview.js";
+import { VERDICTS, overview } from "./overview.js";
 import { ring } from "./ring.js";
 import { rejection, signInForm, switchTo } from "./session.js";
 
@@ -112,7 +112,8 @@ function toggleTheme() {
 function header() {
   const { me, cluster, error } = now;
   const tabs = TABS.map(([path, title]) => h("a", { href: `#/${path}`, "aria-current": view.tab === path && "page" }, title));
-  const live = cluster ? badge("good", `Live from ${lastResponse?.node}`) : error !== undefined && badge("bad", "Disconnected");
+  const verdict = cluster && VERDICTS[cluster.status.safety.verdict];
+  const live = verdict ? badge(verdict[0], `${verdict[2]}, says ${lastResponse?.node}`) : error !== undefined && badge("bad", "Disconnected");
   const account = token.get() ? [h("span.user", {}, me?.user), h("button", { onclick: () => switchTo() }, "Sign out")]
     : cluster && me?.proof === "nothing" && h("a.button", { href: "#/sign-in" }, "Sign in");
   return h(

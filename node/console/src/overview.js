@@ -3,6 +3,7 @@
 /** @import { Cluster, Member } from "./cluster.js" */
 /** @import { Child, Tone } from "./dom.js" */
 /** @import { View } from "./main.js" */
+/** @import { NodeStatus } from "./schema.js" */
 import { chart } from "./chart.js";
 import { byUrgency, charts, names, nodeState } from "./cluster.js";
 import { badge, card, h, icon, redraw, sentence, table } from "./dom.js";
@@ -11,17 +12,31 @@ import { operations } from "./progress.js";
 
 const FIRST_NODES = 12;
 
-/** @type {Record<Cluster["status"]["safety"]["verdict"], [Tone, string]>} */
-const VERDICTS = {
-  safe: ["good", "Your data is safe"],
-  degraded: ["warn", "Your data is available, but has fewer replicas than it should"],
-  unavailable: ["bad", "Some of your data cannot be read or written"],
-  missing: ["bad", "Some of your data has no reachable replica"],
-  unformed: ["idle", "This node is not part of a cluster yet"],
+/** Tone, headline and the word in every page's header. @type {Record<Cluster["status"]["safety"]["verdict"], [Tone, string, string]>} */
+export const VERDICTS = {
+  safe: ["good", "Your data is safe", "Safe"],
+  degraded: ["warn", "Your data is available, but has fewer replicas than it should", "Degraded"],
+  unavailable: ["bad", "Some of your data cannot be read or written", "Unavailable"],
+  missing: ["bad", "Some of your data has no reachable replica", "Data missing"],
+  unformed: ["idle", "This node is not part of a cluster yet", "Not formed"],
 };
 
 /** @param {string} text */
 const code = (text) => h("code", {}, text);
+
+/** The command that replaces a member, by the empty node at its address if there is one. @param {NodeStatus} lost @param {NodeStatus[]} all */
+function replaceCommand(lost, all) {
+  const empty = all.find((node) => node.epoch === undefined && node.liveness === "alive" && node.peer === lost.peer);
+  return code(`kvasir ring apply replace ${lost.id.slice(0, 8)} --by ${empty?.id.slice(0, 8) ?? "NEW"}`);
+}
+
+/** What to do about a node outside any cluster. @param {NodeStatus[]} all @param {string} me @returns {Child} */
+function admission(all, me) {
+  const members = all.filter((node) => node.epoch !== undefined);
+  const lost = members.find((node) => node.peer === all.find(({ id }) => id === me)?.peer);
+  if (lost) return ["This node is empty and has a member's address. If the old volume is lost, run ", replaceCommand(lost, all), " against another member."];
+  return members.length > 0 ? ["Add this node with ", code(`kvasir ring apply join ${me.slice(0, 8)}`), "."] : ["Form a cluster with ", code("kvasir init"), "."];
+}
 
 /** What to do, most urgent first. @param {Cluster} cluster @returns {Child[]} */
 function advice({ status, nodes }) {
@@ -30,12 +45,13 @@ function advice({ status, nodes }) {
   const unfit = members.filter((node) => node.notServing && !down.includes(node));
   const full = members.filter((node) => node.diskFull && !down.includes(node));
   const { verdict } = status.safety;
+  const hasMajority = down.length * 2 < members.length && status.partitions.noQuorum === 0;
   return [
-    verdict === "unformed" && ["Form a cluster with ", code("kvasir init"), ", or add this node to one with ", code("kvasir ring apply join NODE"), "."],
+    verdict === "unformed" && admission(status.nodes, status.answeredBy),
     down.length * 2 > members.length && "Check the network of this node first: it sees most of the others as down, and may itself be cut off.",
-    down.length > 0 && `Bring back ${names(down)}.${verdict === "degraded" ? "" : " Do not restart the other nodes: that makes it worse."}`,
-    down.length > 0 && verdict !== "missing" && ["Only if a volume is lost for good, replace its node: ", code("kvasir ring apply replace OLD --by NEW"), ". On Kubernetes, delete the pod and its PVC."],
-    verdict === "missing" && ["If the volumes are lost, restore a backup with ", code("kvasir backup restore"), "."],
+    down.length > 0 && `Bring back ${names(down)}.${status.partitions.noQuorum === 0 ? "" : " Do not restart the other nodes: that makes it worse."}`,
+    down.length > 0 && hasMajority && verdict !== "missing" && ["Only if a volume is lost for good, replace its node: ", replaceCommand(down[0], status.nodes), ". On Kubernetes, delete the pod and its PVC."],
+    down.length > 0 && (!hasMajority || verdict === "missing") && ["If their volumes are lost, save what is left with ", code("kvasir backup create DIRECTORY -r one"), ", and restore that or an earlier backup into a new cluster."],
     unfit.length > 0 && [`Check the log and `, code("/readyz?verbose"), ` of ${names(unfit)}, which cannot serve data. A rebuild normally starts by itself.`],
     full.length > 0 && `Free disk space on ${names(full)}, expand the volumes, or add nodes.`,
     status.partitions.sharedMachine > 0 && "Move nodes to separate machines: one machine failure would take two replicas.",

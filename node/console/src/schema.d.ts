@@ -45,7 +45,9 @@ export interface NodeStatus {
   liveness: "alive" | "suspect" | "down" | "unheard";
   forMs?: number;
   member?: string;
+  epoch?: number;
   http: string;
+  peer: string;
   admin: string;
   machine: string;
   zone: string;

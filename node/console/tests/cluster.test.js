@@ -48,7 +48,8 @@ onPage("a killed node appears as down, with advice, hints and marks on the ring"
   await shows(page, "h1", "Your data is safe");
   await cluster.type("kill 2", /was killed/);
   await shows(page, "tr", /dev-2.*Down/);
-  await shows(page, "#verdict", /fewer replicas.*Bring back dev-2/);
+  await shows(page, "#verdict", /fewer replicas.*Bring back dev-2.*replace [0-9a-f]{8} --by/);
+  await shows(page, "header", /Degraded, says dev-0/);
   await shows(page, ".card", "Without 1 node that did not respond");
   await cluster.put([{ key: "missed", value: "v" }], { w: "quorum" });
   await page.show(keyView("default", "missed"));

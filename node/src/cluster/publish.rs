@@ -56,7 +56,7 @@ pub(super) fn publish(control: &Control) {
                 && !is_at_least(&profile.version, (0, 8))
         })
     });
-    control.views.store(View {
+    let view = View {
         me: control.identity.node,
         left,
         datacenter,
@@ -68,5 +68,11 @@ pub(super) fn publish(control: &Control) {
         generation: control.replica.generation().now(),
         confirmed: control.confirmed.get(),
         is_upgrading,
-    });
+    };
+    if let Some(advice) = view.admission_advice()
+        && control.views.load().admission_advice().as_ref() != Some(&advice)
+    {
+        tracing::warn!("{advice}");
+    }
+    control.views.store(view);
 }

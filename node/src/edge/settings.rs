@@ -59,7 +59,13 @@ impl Buckets for Settings {
     }
 
     fn list(&self) -> Result<BucketList, SettingsError> {
-        Ok(BucketList::of(self.formed()?.ring.document()))
+        let view = self.views.load();
+        let ring = &view.formed.as_ref().ok_or(SettingsError::NotFormed)?.ring;
+        Ok(BucketList::of(ring.document()).with_owners_up(ring, |node| view.rank(node) < 2))
+    }
+
+    fn admission_advice(&self) -> Option<String> {
+        self.views.load().admission_advice()
     }
 
     fn change(

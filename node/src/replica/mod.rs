@@ -21,6 +21,7 @@ pub mod move_stats;
 pub mod moving;
 mod observer;
 mod order;
+mod outsider;
 pub mod reclaim;
 pub mod scan;
 mod sweep;

@@ -4,10 +4,12 @@
 
 mod backup;
 mod dev;
+mod hosts;
 mod owners;
 mod plugin;
 mod ports;
 mod readme;
+mod recovery;
 mod reference;
 mod setup;
 

@@ -45,6 +45,9 @@ pub struct KVBackupSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 256), inner(length(min = 1, max = 255)))]
     pub buckets: Vec<String>,
+    /// Saves what the surviving nodes hold after a majority was lost, like `kvasir backup create -r one`. Recent writes and whole partitions may be missing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_without_quorum: bool,
     /// ServiceAccount of the backup Job, for S3 authentication by web identity. Defaults to that of the nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
@@ -58,6 +61,7 @@ pub struct KVBackupSpec {
 impl Default for KVBackupSpec {
     fn default() -> Self {
         Self {
+            allow_without_quorum: false,
             cluster: String::new(),
             place: Place::default(),
             buckets: Vec::new(),

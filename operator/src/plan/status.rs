@@ -383,7 +383,11 @@ fn available(seen: &Snapshot, found: &Findings) -> Verdict3 {
             format!("no node of the cluster responds{}", why.unwrap_or_default()),
         );
     };
-    let sentence = newest.safety.sentence.clone();
+    let mut sentence = newest.safety.sentence.clone();
+    if newest.is_beyond_replacement() {
+        sentence += ". If the volumes of the nodes that are down are lost, save what is left with a \
+                     KVBackup that has allowWithoutQuorum: true, and restore it into a new cluster";
+    }
     match newest.safety.verdict {
         Verdict::Safe | Verdict::Degraded => yes("Serving", sentence),
         Verdict::Unavailable => no("QuorumMissing", sentence),

@@ -55,11 +55,13 @@ struct Run<'a> {
 /// The Job of a `KVBackup`.
 pub fn backup(cluster: &KVCluster, asked: &KVBackup) -> Value {
     let spec = &asked.spec;
+    let mut words = create(&spec.place, &spec.buckets, None);
+    words.extend(spec.allow_without_quorum.then(|| "-r=one".to_owned()));
     let run = Run {
         cluster,
         place: Some(&spec.place),
         service_account: spec.service_account_name.as_deref(),
-        words: create(&spec.place, &spec.buckets, None),
+        words,
         with_token: cluster.spec.access.is_some(),
         deadline: spec.active_deadline_seconds,
     };

@@ -170,7 +170,7 @@ async fn every_node_accepts_the_published_token_in_any_order_of_events() {
                     .with_store(|store| store.remove(&key("secrets", NS, "shop-kvasir-tokens"))),
                 3..10 => _ = bench.pass(&mut bench.later(step)).await,
                 10..24 => {
-                    drop(bench.later(step).operator.keep_user(NS, "shop", None).await.unwrap())
+                    _ = bench.later(step).operator.keep_user(NS, "shop", None).await.unwrap();
                 }
                 _ => {
                     bench.world.holds().blind =

@@ -68,7 +68,11 @@ fn every_metric_that_is_asked_for_exists_with_its_labels() {
     let mut listed = listed();
     assert!(listed.len() > 50, "docs/reference/metrics.md was not read: {listed:?}");
     listed.extend(of_the_operator());
-    for (file, least) in [("templates/prometheusrule.yaml", 15), ("files/dashboard.json", 20)] {
+    for (file, least) in [
+        ("templates/prometheusrule.yaml", 3),
+        ("files/alerts.yaml", 15),
+        ("files/dashboard.json", 20),
+    ] {
         let asked = named(&text(&charts().join("kvasir-cluster").join(file)));
         assert!(asked.len() >= least, "{file} names only {} metrics", asked.len());
         for (name, labels) in asked {

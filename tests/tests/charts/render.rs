@@ -274,6 +274,17 @@ fn the_alerts() {
     let file = folder.path().join("rules.yaml");
     std::fs::write(&file, rule["spec"].to_string()).expect("written");
     promtool(&["check", "rules"], &file);
+    promtool(&["check", "rules"], &charts().join("kvasir-cluster/files/alerts.yaml"));
+    let page = text(&charts().join("../docs/operate/hosts.md"));
+    let scrape = page.split("```").find(|block| block.contains("scrape_configs")).expect("a block");
+    std::fs::copy(
+        charts().join("kvasir-cluster/files/alerts.yaml"),
+        folder.path().join("alerts.yaml"),
+    )
+    .expect("copied");
+    let config = folder.path().join("prometheus.yaml");
+    std::fs::write(&config, scrape.trim_start_matches("yaml")).expect("written");
+    promtool(&["check", "config"], &config);
     let tests = folder.path().join("test.yaml");
     std::fs::write(&tests, include_str!("alerts.yaml")).expect("written");
     promtool(&["test", "rules"], &tests);

@@ -66,11 +66,10 @@ impl Drop for Storage {
     }
 }
 
-/// The objects that the guide shows for backups, with this storage.
-fn shown(storage: &Storage) -> BTreeMap<String, Value> {
-    let page =
-        std::fs::read_to_string(top().join("docs/operate/kubernetes.md")).expect("it is there");
-    let section = page.split("\n## ").find(|section| section.starts_with("Back up and restore"));
+/// The objects that a section of the manual shows, with this storage.
+fn shown(storage: &Storage, page: &str, heading: &str) -> BTreeMap<String, Value> {
+    let page = std::fs::read_to_string(top().join("docs/operate").join(page)).expect("it is there");
+    let section = page.split("\n## ").find(|section| section.starts_with(heading));
     let blocks = section.expect("the section").split("```").skip(1).step_by(2);
     let objects = blocks.filter_map(|block| block.strip_prefix("yaml\n"));
     let objects = objects.flat_map(|block| block.split("\n---\n")).map(|text| {
@@ -267,6 +266,37 @@ fn completed(scenario: &Scenario, name: &str) -> Value {
     scenario.get("kvb", name).expect("it is there")["status"].clone()
 }
 
+/// Deletes two of three volumes, and follows the recovery page.
+fn recover_from_a_lost_majority(
+    demo: &Kvc<'_>,
+    storage: &Storage,
+    written: &BTreeMap<String, String>,
+) {
+    let scenario = demo.scenario;
+    scenario.kubectl(&[
+        "delete",
+        "pvc",
+        "data-demo-default-1",
+        "data-demo-default-2",
+        "--wait=false",
+    ]);
+    scenario.kubectl(&["delete", "pod", "demo-default-1", "demo-default-2"]);
+    until("the condition points to the backup", WELL, || {
+        let available = demo.condition("Available").unwrap_or_default().to_string();
+        if available.contains("allowWithoutQuorum") { Ok(()) } else { Err(available) }
+    });
+    let mut page = shown(storage, "recovery.md", "A majority");
+    scenario.apply_value(&page["KVBackup"]);
+    let saved = completed(scenario, "rescue");
+    assert!(saved["message"].to_string().contains("recent writes may be missing"), "{saved}");
+    let spec = &mut page.get_mut("KVCluster").expect("a new cluster")["spec"];
+    // The clients of this test have no credentials.
+    spec.as_object_mut().expect("a spec").retain(|field, _| field != "access" && field != "tls");
+    spec["resources"] = Kvc::manifest("rescued")["spec"]["resources"].clone();
+    Kvc::apply(scenario, &page["KVCluster"]).wait_ready(WELL);
+    assert_eq!(held(scenario, "rescued"), *written);
+}
+
 /// A restore that fails keeps its cluster closed until it is abandoned.
 fn fail_and_abandon(scenario: &Scenario, restore_from: &Value) {
     let mut manifest = Kvc::manifest("typo");
@@ -298,7 +328,7 @@ fn a_lost_cluster_comes_back_larger_with_every_key() {
     manifest["spec"]["tls"] = json!({});
     let demo = Kvc::apply(&scenario, &manifest);
     let storage = Storage::start("backups");
-    let mut guide = shown(&storage);
+    let mut guide = shown(&storage, "kubernetes.md", "Back up and restore");
     for kind in ["Secret", "KVBackupSchedule"] {
         scenario.apply_value(&guide[kind]);
     }
@@ -328,9 +358,12 @@ fn a_lost_cluster_comes_back_larger_with_every_key() {
     assert!(partial["message"].to_string().contains("`ordres` has no keys"), "{partial}");
     step("there is another backup, and a newer one of a misspelt bucket");
 
-    scenario.kubectl(&["delete", "kvc", "demo", "--timeout=120s"]);
+    recover_from_a_lost_majority(&demo, &storage, &written);
+    step("the survivor of three nodes is restored into a new cluster");
+
+    scenario.kubectl(&["delete", "kvc", "demo", "rescued", "--timeout=120s"]);
     scenario.kubectl(&["delete", "pvc", "--all", "--timeout=120s"]);
-    step("the cluster and its volumes are gone");
+    step("the clusters and their volumes are gone");
 
     let mut items = around_the_cluster(&guide);
     let manifest = guide.get_mut("KVCluster").expect("a new cluster");

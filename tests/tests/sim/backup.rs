@@ -58,6 +58,7 @@ async fn stopped(rng: &mut SmallRng, tries: u32) {
 /// Makes a backup, however often the command is stopped; says how often it was.
 async fn back_up(place: &Place, name: &PlaceName, way: &Way, rng: &mut SmallRng) -> u32 {
     let arguments = Create {
+        r: kvasir_cli::backup::ReadLevel::Quorum,
         place: name.clone(),
         buckets: Vec::new(),
         keep: None,

@@ -57,6 +57,7 @@ mod slow_clock;
 mod ttl;
 mod twins;
 mod unfit;
+mod verdict;
 mod watch;
 
 /// The allocator that nodes run with: with that of the C library a simulation takes a quarter more processor time.

@@ -26,7 +26,10 @@ const CORE: &[Row] = &[
     ("merkle", &["id", "ring", "version"]),
     ("reclaim", &["id", "version"]),
     ("usage", &["ring", "version"]),
-    ("admin_api", &["id", "limits", "version", "ring", "gossip", "quorum", "usage"]),
+    (
+        "admin_api",
+        &["id", "limits", "version", "ring", "gossip", "quorum", "usage", "hinted_handoff"],
+    ),
     ("access", &[]),
 ];
 

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 
 use kvasir_core::admin_api::BucketList;
 
-use super::Create;
 use super::catalog::{self, Catalog};
 use super::create::{PAGE, buckets, wanted};
 use super::destination::Place;
 use super::lines::FILE_BYTES;
 use super::manifest::{self, BACKUPS, FORMAT, Manifest, Named, Piece, UNFINISHED};
-use super::retention;
+use super::survivors::Survivors;
+use super::{Create, ReadLevel, retention};
 use crate::client::Client;
 use crate::failure::Failure;
 use crate::now_ms;
@@ -65,6 +65,10 @@ pub fn new_manifest(arguments: &Create, cluster: BucketList) -> Manifest {
         kvasir: env!("CARGO_PKG_VERSION").to_owned(),
         cluster: cluster.cluster,
         run: arguments.run.clone(),
+        survivors: match arguments.r {
+            ReadLevel::Quorum => Survivors::default(),
+            ReadLevel::One => Survivors(cluster.owners_up),
+        },
         started_ms: now_ms,
         saved_ms: now_ms,
         keep_until_ms: None,
@@ -125,8 +129,8 @@ async fn cut(
     manifest: &Manifest,
     last: Option<&Manifest>,
 ) -> Result<u32, Failure> {
-    if let Some(parts) = arguments.parts {
-        return Ok(parts);
+    if arguments.parts.is_some() || !manifest.survivors.is_empty() {
+        return Ok(arguments.parts.unwrap_or(1).max(manifest.survivors.min_parts()));
     }
     let parts = parts(client, &manifest.only).await?;
     let near = |last: &&Manifest| (parts / 4..=parts.saturating_mul(4)).contains(&last.parts);
@@ -187,6 +191,7 @@ mod tests {
             id: "0123".into(),
             kvasir: "0".into(),
             cluster: None,
+            survivors: Survivors::default(),
             run: run.map(str::to_owned),
             started_ms,
             saved_ms: started_ms,

@@ -21,7 +21,8 @@ use super::destination::Place;
 use super::lines::{Writer, fetch};
 use super::manifest::{self, BACKUPS, DATA, DataFile, Manifest, Piece, UNFINISHED};
 use super::report::Report;
-use super::{Create, cluster_state, interrupted, retention, unless};
+use super::survivors::Survivors;
+use super::{Create, ReadLevel, cluster_state, interrupted, retention, unless};
 use crate::client::Client;
 use crate::failure::{Exit, Failure};
 use crate::now_ms;
@@ -91,7 +92,8 @@ pub async fn write(
         // The place may be what failed; what was saved before holds then.
         drop(tokio::time::timeout(LAST_SAVE, leave).await);
     }
-    let begun = outcome?;
+    let begun = outcome.map_err(|failure| explain_quorum(failure, arguments.r))?;
+    manifest.survivors.warnings().into_iter().for_each(|warning| report.warn(warning));
     manifest.pieces.sort_by_key(Piece::place);
     manifest.saved_ms = now_ms();
     place.put(&manifest::path(BACKUPS, &name), manifest::seal(&manifest)).await?;
@@ -105,6 +107,24 @@ pub async fn write(
     }
     begun.forget_resumed(place).await?;
     unless(stop, prune(place, &manifest, arguments.keep, report)).await
+}
+
+/// Replaces the node's hint, which is about the parameters of an HTTP request.
+fn explain_quorum(mut failure: Failure, level: ReadLevel) -> Failure {
+    if failure.message.contains("(quorum_not_reached, ") {
+        failure.next = match level {
+            ReadLevel::Quorum => {
+                "bring nodes back and run it again; if their volumes are lost, \
+                                  add `-r one` to save what is left"
+            }
+            ReadLevel::One => {
+                "run it again once `kvasir status` shows the lost nodes as down; \
+                               nodes before 0.8 do not support `-r one`"
+            }
+        }
+        .to_owned();
+    }
+    failure
 }
 
 fn refuse_during_restore(cluster: &BucketList, only: &[String]) -> Result<(), Failure> {
@@ -133,6 +153,7 @@ async fn copy(
         place,
         name: &manifest.name(),
         parts: manifest.parts,
+        survivors: manifest.survivors.clone(),
         base: &begun.base,
         resumed: manifest.pieces.iter().map(|piece| (piece.place(), piece.clone())).collect(),
         under_way: RefCell::default(),
@@ -229,6 +250,7 @@ struct Run<'a> {
     place: &'a Place,
     name: &'a str,
     parts: u32,
+    survivors: Survivors,
     /// Parts that were read before.
     base: &'a BTreeMap<(Option<String>, u32), Piece>,
     /// Parts that an interrupted run of this backup has done.
@@ -310,7 +332,11 @@ impl Run<'_> {
             return Ok(done.clone());
         }
         let mut before = self.base.get(&(bucket.clone(), part));
+        let Some(level) = self.survivors.level(part, self.parts) else {
+            return Ok(Piece { bucket, part, state: None, files: Vec::new() });
+        };
         let wanted = wanted(bucket.as_deref(), Part { index: part, of: self.parts });
+        let wanted = Wanted { r: Some(level), ..wanted };
         let (mut files, mut writer) = (Vec::new(), Writer::new());
         let (mut state, mut cursor) = (None, None);
         loop {

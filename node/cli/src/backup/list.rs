@@ -18,6 +18,9 @@ struct Row {
     backup: String,
     /// Whether it can be restored.
     complete: bool,
+    /// Whether it was made with `-r one` after a loss.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    without_quorum: bool,
     started: String,
     finished: Option<String>,
     keys: u64,
@@ -39,6 +42,7 @@ impl Row {
         Self {
             backup: name,
             complete,
+            without_quorum: !manifest.survivors.is_empty(),
             started: rfc3339(started_ms),
             finished: complete.then(|| rfc3339(saved_ms)),
             keys,
@@ -80,7 +84,11 @@ pub async fn list(arguments: &List) -> Result<Exit, Failure> {
         let cluster = row.cluster.as_ref().map_or("-".to_owned(), ToString::to_string);
         let buckets =
             if row.buckets.is_empty() { "all".to_owned() } else { row.buckets.join(", ") };
-        let state = if row.complete { "complete" } else { "unfinished" };
+        let state = match (row.complete, row.without_quorum) {
+            (false, _) => "unfinished",
+            (true, true) => "no quorum",
+            (true, false) => "complete",
+        };
         let (keys, values, stored) =
             (grouped(row.keys), bytes(row.value_bytes), bytes(row.stored_bytes));
         vec![row.backup.clone(), age, keys, values, stored, buckets, state.to_owned(), cluster]

@@ -22,6 +22,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use super::survivors::Survivors;
+
 /// Version of the files that this version writes, and the newest that it reads.
 pub const FORMAT: u32 = 1;
 /// Folder of complete backups.
@@ -47,6 +49,9 @@ pub struct Manifest {
     /// What the run was called that wrote it, if it was.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<String>,
+    /// Present if it was read without a quorum, so that acknowledged writes may be missing.
+    #[serde(default, skip_serializing_if = "Survivors::is_empty")]
+    pub survivors: Survivors,
     /// Everything that a quorum acknowledged before is in it. Unix milliseconds, like all times here.
     pub started_ms: u64,
     /// When this was written.
@@ -138,9 +143,11 @@ impl Manifest {
     }
 
     /// Whether both are known to be of one cluster and one selection of buckets. Resume, reuse and retention never
-    /// reach beyond a series.
+    /// reach beyond a series, so a backup of survivors never displaces one that was read at a quorum.
     pub fn same_series(&self, other: &Self) -> bool {
-        self.cluster.is_some() && self.cluster == other.cluster && self.only == other.only
+        self.cluster.is_some()
+            && (&self.cluster, &self.only, &self.survivors)
+                == (&other.cluster, &other.only, &other.survivors)
     }
 }
 
@@ -242,6 +249,7 @@ mod tests {
             kvasir: "0.4.0".into(),
             run: None,
             cluster: None,
+            survivors: Survivors::default(),
             started_ms: 5,
             saved_ms: 6,
             keep_until_ms: None,

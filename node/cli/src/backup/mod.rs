@@ -16,12 +16,13 @@ pub mod restore;
 mod retention;
 mod select;
 mod send;
+mod survivors;
 mod verify;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use kvasir_core::admin_api::BucketList;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -61,6 +62,7 @@ pub enum BackupWord {
   kvasir backup create /var/backups/kvasir
   kvasir backup create s3://backups/shop --keep 14
   kvasir backup create /var/backups/orders --bucket orders
+  kvasir backup create /var/backups/rescue -r one
 
 A backup contains every write that a quorum acknowledged before it began, unless the value has
 since been replaced, deleted or has expired. Writes made during the backup may be included.
@@ -80,13 +82,17 @@ pub struct Create {
     /// Afterwards, keep only the newest N backups of this cluster and bucket selection
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub keep: Option<u32>,
+    /// Owners that must be up for each partition
+    #[arg(short, value_enum, value_name = "LEVEL", default_value_t = ReadLevel::Quorum)]
+    pub r: ReadLevel,
     /// Read all data instead of reusing files of earlier backups
     #[arg(long)]
     pub full: bool,
     /// Start over instead of resuming an interrupted backup
     #[arg(long)]
     pub restart: bool,
-    /// Name of this run; resumes only an interrupted run of the same name, regardless of its age
+    /// Name of this run; resumes only an interrupted run of the same name, up to 12 hours after its
+    /// last progress
     #[arg(long, value_name = "NAME")]
     pub run: Option<String>,
     /// Number of parts to split the ring into, a power of two. Each part has its own files and is
@@ -105,6 +111,15 @@ pub struct Create {
     /// Connection and output options
     #[command(flatten)]
     pub target: Target,
+}
+
+/// The consistency level of a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum ReadLevel {
+    /// Fail unless a majority is up
+    Quorum,
+    /// Save whatever is left after a loss; recent writes and whole partitions may be missing
+    One,
 }
 
 /// Arguments of `kvasir backup list`.

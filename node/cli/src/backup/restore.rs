@@ -109,6 +109,7 @@ impl Run<'_> {
         }
         let Named { name, manifest } = self.pick(&cluster.restores, report).await?;
         report.describe(&name, &manifest);
+        manifest.survivors.warnings().into_iter().for_each(|warning| report.warn(warning));
         let Restore { buckets, renamed, .. } = self.arguments;
         let only = &manifest.only;
         if let Some(other) = buckets.iter().find(|name| !only.is_empty() && !only.contains(name)) {
@@ -188,7 +189,7 @@ impl Run<'_> {
                 ),
                 None => (
                     "the cluster".to_owned(),
-                    "or restore a single unused bucket with --bucket NAME",
+                    "or restore one bucket under a new name with --bucket NAME --as OTHER",
                 ),
             };
             let why = "and keys deleted since the backup would reappear";

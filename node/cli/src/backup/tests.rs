@@ -53,6 +53,7 @@ impl Exchange for Node {
 
 async fn create_in(place: &Place) -> Result<(), Failure> {
     let arguments = Create {
+        r: super::ReadLevel::Quorum,
         place: "s3://b/a/c".parse().unwrap(),
         buckets: Vec::new(),
         keep: Some(1),

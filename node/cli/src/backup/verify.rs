@@ -13,7 +13,7 @@ use super::lines::{Reader, fetch};
 use super::manifest::{BACKUPS, DataFile, Named};
 use super::{Verify, select};
 use crate::failure::{Exit, Failure};
-use crate::output::{self, Format};
+use crate::output::{self, Format, counted};
 use crate::progress::Progress;
 
 /// Files that are read side by side.
@@ -76,7 +76,11 @@ fn verdict(Named { name, manifest }: &Named, wrong: &BTreeMap<String, String>) -
 fn sentence(verdict: &Verdict) -> String {
     let Verdict { backup, keys, files, damaged } = verdict;
     match &damaged[..] {
-        [] => format!("{backup}: {} keys in {files} files, all intact", output::grouped(*keys)),
+        [] => format!(
+            "{backup}: {} in {}, all intact",
+            counted(*keys, "key"),
+            counted(*files as u64, "file")
+        ),
         damaged => format!("{backup}: DAMAGED\n  {}", damaged.join("\n  ")),
     }
 }

@@ -414,6 +414,9 @@ impl Client {
         }
         let next = match &story.distrust.1 {
             Some((server, distrust)) => way_out(server, distrust),
+            None if story.unknown => {
+                "a server is running but did not respond in time; see `kvasir status`".to_owned()
+            }
             None => format!(
                 "start a cluster with `kvasir dev`, or specify running servers with {} HOST:PORT",
                 self.option

@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use kvasir_core::admin_api::{OperationState, OperationStatus, RiskLevel, Status, routes};
 
+use super::advice::LOST_MAJORITY;
 use super::plan::{Change, drawn, planned, request};
 use super::progress::{Progress, sentence};
 use super::{ask, operate};
@@ -110,7 +111,8 @@ pub async fn apply(arguments: &ApplyArguments) -> Result<Exit, Failure> {
         eprintln!("nothing was changed");
         return Ok(Exit::Error);
     }
-    let posted = operate::post(&client, &request).await?;
+    let posted = operate::post(&client, &request).await;
+    let posted = posted.map_err(|failure| explain_lost_majority(failure, &status))?;
     if !operate::is_over(posted.state) && posted.moves_total as usize != plan.moves.len() {
         eprintln!(
             "the cluster changed since the plan was made: {} replicas move instead of {}",
@@ -124,6 +126,24 @@ pub async fn apply(arguments: &ApplyArguments) -> Result<Exit, Failure> {
         OperationState::Cancelled | OperationState::Failed => Exit::Error,
         _ => Exit::Ok,
     })
+}
+
+/// Without a majority the request times out, and the timeout does not name the cause.
+fn explain_lost_majority(failure: Failure, status: &Status) -> Failure {
+    match &status.cluster {
+        Some(cluster) if failure.exit == Exit::Unavailable && status.lacks_majority() => {
+            Failure::new(
+                Exit::Unavailable,
+                format!(
+                    "the operation was not confirmed: it needs a majority, and {} of {} members are \
+                 up. It may still start when the others return",
+                    cluster.members_up, cluster.members
+                ),
+                format!("bring the other members back; {LOST_MAJORITY}"),
+            )
+        }
+        _ => failure,
+    }
 }
 
 /// Takes a change back and watches it to its end.

@@ -3,6 +3,7 @@
 //! The node determines data safety and ownership; these commands only render its response. With
 //! `-o json` the response is passed through.
 
+mod advice;
 pub mod apply;
 pub mod init;
 pub mod operate;
@@ -11,8 +12,10 @@ pub(crate) mod progress;
 mod render;
 pub mod running;
 pub(super) mod view;
+mod wait;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
@@ -34,13 +37,19 @@ use view::RingView;
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Examples:
   kvasir status
+  kvasir status --wait
   kvasir status --admin http://10.0.0.7:9098 -o json
 
 The first line reports data safety. SAFE and DEGRADED exit with 0; UNAVAILABLE, MISSING and NOT
 FORMED exit with 4.
 
-ST: first letter U up, S suspected, D down, ? unknown; second letter M member, - not a member.")]
+ST: first letter U up, N up but not serving data, S suspected, D down, ? unknown; second letter M
+member, - not a member. LOAD: bytes on disk. FOR: how long the node has been in that state.")]
 pub struct StatusArguments {
+    /// First wait until another node may be stopped: every member is ready and reports SAFE,
+    /// hinted handoff is finished, and no data is moving. Exits with 4 after DURATION [default: 10m]
+    #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "10m", value_parser = crate::duration)]
+    pub wait: Option<Duration>,
     /// Connection and output options
     #[command(flatten)]
     pub admin: AdminTarget,
@@ -107,6 +116,9 @@ pub struct WhereArguments {
 /// Is my data safe now?
 pub async fn status(arguments: &StatusArguments) -> Result<Exit, Failure> {
     let client = arguments.admin.client()?;
+    if let Some(limit) = arguments.wait {
+        wait::until_caught_up(&arguments.admin, &client, limit).await?;
+    }
     let target = format!("{}?usage=true", routes::STATUS);
     let status: Status = match client.ask(&Ask::get(&target)).await? {
         // 0.6 does not know the parameter.
@@ -232,7 +244,7 @@ fn read<T: DeserializeOwned>(client: &Client, target: &str, reply: &Reply) -> Re
             return Err(Failure::new(
                 Exit::Unavailable,
                 format!("{} is not part of a cluster yet", reply.server),
-                "form one with `kvasir init`, or use `kvasir dev`",
+                "`kvasir status` says whether to form one with `kvasir init`, or to join one",
             ));
         }
         return Err(reply.failure());

@@ -7,8 +7,8 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use hyper::Method;
 use kvasir_core::admin_api::{
-    DocumentAnswer, FewestMachines, OperationKind, OperationPlan, OperationRequest, RiskLevel,
-    Status, routes,
+    DocumentAnswer, FewestMachines, NodeStatus, OperationKind, OperationPlan, OperationRequest,
+    RiskLevel, Status, routes,
 };
 use kvasir_core::id::NodeId;
 use serde_json::json;
@@ -27,9 +27,9 @@ use crate::output::{self, Format, age, bytes, grouped, table};
   kvasir ring plan rebuild 0b3f6c1e
   kvasir ring plan rebalance -o json
 
-Specify a node by its id or a unique prefix of it (see `kvasir status`). Sizes are estimated
-from the mean partition size on the responding node. The time estimate is for the busiest node
-at --rate; transfers slow down under client load.
+Specify a node by its machine, its id or a unique prefix of its id (see `kvasir status`). Sizes
+are estimated from the mean partition size on the responding node. The time estimate is for the
+busiest node at --rate; transfers slow down under client load.
 
 -o json prints the node's response with `estimatedSeconds` added.")]
 pub struct PlanArguments {
@@ -53,8 +53,8 @@ pub struct Change {
     /// Replacement node (replace only)
     #[arg(long, value_name = "NODE", required_if_eq("kind", "replace"))]
     pub by: Option<String>,
-    /// Transfer rate per node in MiB/s, used only for the time estimate
-    #[arg(long, value_name = "MIB", default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    /// Transfer rate per node in MiB/s for the time estimate; set it to the nodes' `moves.rate`
+    #[arg(long, value_name = "MIB", default_value_t = 32, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub rate: u64,
 }
 
@@ -114,15 +114,32 @@ pub(super) fn drawn(plan: &OperationPlan, status: &Status, rate: u64) -> String 
     draw(plan, &machines, rate)
 }
 
-/// The request under this id, with the nodes that the command line names by the beginning of their ids.
+/// The request under this id, with the nodes that the command line names.
 pub(super) fn request(
     change: &Change,
     id: String,
     status: &Status,
 ) -> Result<OperationRequest, Failure> {
-    let nodes: Vec<NodeId> = status.nodes.iter().map(|node| node.id).collect();
-    let named = |name: &Option<String>| name.as_ref().map(|name| find(name, &nodes)).transpose();
-    let (node, by) = (named(&change.node)?, named(&change.by)?);
+    let named = |name: &Option<String>, is_new: bool| {
+        // A lost member and its replacement may share a machine.
+        let fits = |node: &&NodeStatus| match is_new {
+            true => node.member.is_none() && node.liveness.is_up(),
+            false => node.member.is_some(),
+        };
+        let machines = status.nodes.iter().filter(fits).map(|node| (node.id, &*node.machine));
+        let ids = Vec::from_iter(status.nodes.iter().map(|node| node.id));
+        name.as_ref().map(|name| find(name, &ids, &Vec::from_iter(machines))).transpose()
+    };
+    let (node, by) = (named(&change.node, change.kind == Kind::Join)?, named(&change.by, true)?);
+    let replacement = status.replacements().into_iter().find(|pair| Some(pair.by) == node);
+    if let Some(pair) = replacement.filter(|_| change.kind == Kind::Join) {
+        eprintln!(
+            "warning: this node runs in place of node {}, which a join leaves in the ring; if \
+             the old volume is lost, use `{}`",
+            short(pair.lost),
+            pair.command()
+        );
+    }
     let (kind, node, replaces) = match change.kind {
         Kind::Join => (OperationKind::Join, node, None),
         Kind::Leave => (OperationKind::Leave, node, None),
@@ -145,22 +162,25 @@ pub(super) fn request(
     Ok(OperationRequest { id, kind, node, replaces, machine, rebalance, also })
 }
 
-/// The node whose id begins so.
-fn find(name: &str, nodes: &[NodeId]) -> Result<NodeId, Failure> {
-    let begins = |node: &&NodeId| node.to_string().starts_with(&name.to_ascii_lowercase());
-    let found: Vec<&NodeId> = nodes.iter().filter(begins).collect();
-    match found[..] {
-        [node] => Ok(*node),
-        [] => match name.parse() {
-            Ok(node) => Ok(node),
-            Err(_) => Err(Failure::usage(
-                format!("no node has an id that begins with `{name}`"),
-                "see the ids in `kvasir status`",
-            )),
-        },
-        _ => Err(Failure::usage(
-            format!("{} nodes have an id that begins with `{name}`", found.len()),
-            "use a longer prefix",
+/// The one node that has this id prefix, or that is among `machines` with this name.
+fn find(name: &str, ids: &[NodeId], machines: &[(NodeId, &str)]) -> Result<NodeId, Failure> {
+    let begins = |node: &NodeId| node.to_string().starts_with(&name.to_ascii_lowercase());
+    let on_machine = machines.iter().filter(|(_, machine)| *machine == name).map(|(id, _)| *id);
+    let found = BTreeSet::from_iter(ids.iter().copied().filter(begins).chain(on_machine));
+    match Vec::from_iter(found)[..] {
+        [node] => Ok(node),
+        [] => name.parse().map_err(|_| {
+            Failure::usage(
+                format!("no node that fits this operation has the id or machine `{name}`"),
+                "see the nodes in `kvasir status`",
+            )
+        }),
+        ref several => Err(Failure::usage(
+            format!("{} nodes match `{name}`", several.len()),
+            format!(
+                "use an id: {}",
+                Vec::from_iter(several.iter().map(NodeId::to_string)).join(", ")
+            ),
         )),
     }
 }
@@ -337,8 +357,12 @@ risk: reduced, some partitions have fewer replicas or failure domains than desir
     }
 
     #[test]
-    fn nodes_are_named_by_their_beginning() {
+    fn nodes_are_named_by_id_prefix_or_machine() {
         let nodes = [node(0x0a), node(0x0b), node(0xc1)];
+        let machines = [(nodes[0], "web"), (nodes[1], "c1"), (nodes[2], "db")];
+        assert_eq!(find("web", &nodes, &machines).unwrap(), node(0x0a));
+        assert!(find("c1", &nodes, &machines).unwrap_err().message.contains("2 nodes"));
+        let find = |name: &str, nodes: &[NodeId]| find(name, nodes, &machines);
         assert_eq!(find("c", &nodes).unwrap(), node(0xc1));
         assert_eq!(find("0B0", &nodes).unwrap(), node(0x0b));
         assert!(find("0", &nodes).unwrap_err().message.contains("2 nodes"));

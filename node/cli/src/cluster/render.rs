@@ -6,13 +6,15 @@ use std::time::Duration;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use kvasir_core::admin_api::{
-    AccessStatus, ActorName, DiskDamage, DocumentAnswer, Liveness, NodeStatus, OperationKind,
-    OperationRequest, ReplicaRead, ReplicaSibling, Status, Verdict,
+    AccessStatus, ActorName, DocumentAnswer, Liveness, NodeStatus, ReplicaRead, ReplicaSibling,
+    Status, Verdict,
 };
+use kvasir_core::date::rfc3339;
 use kvasir_core::gossip::NotServing;
 use kvasir_core::id::NodeId;
 
 use super::Told;
+use super::advice::next_step;
 use super::view::RingView;
 use crate::output::{age, bytes, grouped, preview, table};
 
@@ -197,76 +199,6 @@ fn state(node: &NodeStatus) -> String {
     format!("{first}{}", if node.member.is_some() { 'M' } else { '-' })
 }
 
-fn next_step(status: &Status) -> Option<String> {
-    if status.safety.verdict == Verdict::Unformed {
-        return Some("form a cluster: kvasir init".to_owned());
-    }
-    if let Some((node, why)) =
-        status.nodes.iter().find_map(|node| Some((node, node.load.as_ref()?.failure.as_ref()?)))
-    {
-        return Some(format!("node {} refuses writes: {why}", short(node.id)));
-    }
-    if let Some((node, damage)) =
-        status.nodes.iter().find_map(|node| Some((node, node.load.as_ref()?.damage?)))
-    {
-        return Some(damaged(node, damage));
-    }
-    if let Some(node) = status.nodes.iter().find(|node| node.disk_full) {
-        return Some(format!(
-            "expand the volume of node {}, or add nodes; it then catches up on missed writes \
-             automatically",
-            short(node.id)
-        ));
-    }
-    let needs = |node: &&NodeStatus| node.not_serving == Some(NotServing::NeedsRebuild);
-    if let Some(node) = status.nodes.iter().find(needs) {
-        return Some(to_rebuild(status, node));
-    }
-    let is_gone = |node: &&NodeStatus| {
-        node.member.is_some() && matches!(node.liveness, Liveness::Down | Liveness::Unheard)
-    };
-    let Some(gone) = status.nodes.iter().find(is_gone) else {
-        let shared = status.shared_machines.first()?;
-        let (node, machine) = (short(*shared.nodes.last()?), &shared.machine);
-        return Some(format!("move node {node} from {machine} to a machine of its own"));
-    };
-    let since =
-        gone.for_ms.map_or(String::new(), |ms| format!(" for {}", age(Duration::from_millis(ms))));
-    let machine = if gone.machine.is_empty() { "its machine" } else { &gone.machine };
-    Some(format!("node {} is down{since}: start it again on {machine}", short(gone.id)))
-}
-
-/// What a node asks for whose data is set aside: nothing while it is rebuilt.
-fn to_rebuild(status: &Status, node: &NodeStatus) -> String {
-    let rebuilds = |request: &OperationRequest| {
-        request.kind == OperationKind::Rebuild && request.node == Some(node.id)
-    };
-    let running = status.operations.iter().find(|operation| rebuilds(&operation.request));
-    let name = short(node.id);
-    match running {
-        Some(operation) => format!(
-            "node {name} is being rebuilt, {} of {} replicas so far: keep the other owners up",
-            operation.moves_done, operation.moves_total
-        ),
-        None => format!(
-            "node {name} is rebuilt automatically once it reaches its peers (`repair.rebuild`); \
-             otherwise use `kvasir ring apply` to `rebuild` or `replace` it"
-        ),
-    }
-}
-
-/// What a damaged disk asks for. A node that is down is named in its row; this one looks well there.
-fn damaged(node: &NodeStatus, damage: DiskDamage) -> String {
-    let DiskDamage { quarantined_tables, damaged_tables, lost_ranges } = damage;
-    let tables = quarantined_tables + damaged_tables;
-    format!(
-        "check the disk of node {}: {tables} corrupted SSTables since it started, {lost_ranges} \
-         key ranges lost (see its log and quarantine/); other replicas serve these ranges until \
-         a rebuild restores them",
-        short(node.id)
-    )
-}
-
 /// The ring: the document in a line, one row per member, and the partitions if they are wanted.
 pub fn ring(
     answer: &DocumentAnswer,
@@ -350,8 +282,8 @@ pub fn replicas(
             None => rows.push(row(&head, ["-", "-", "-", "-", "(not known to gossip)"])),
         }
     }
-    let titles = ["ST", "NODE", "ROLE", "DIGEST", "DOT", "WRITTEN MS", "BYTES", "VALUE"];
-    parts.push(format!("\n{}", table(&titles, &[5, 6], rows)));
+    let titles = ["ST", "NODE", "ROLE", "DIGEST", "DOT", "WRITTEN", "BYTES", "VALUE"];
+    parts.push(format!("\n{}", table(&titles, &[6], rows)));
     parts.push(format!("\n{}", agreement(owners, told)));
     parts.join("\n")
 }
@@ -371,7 +303,7 @@ fn replica_rows(head: &[String], read: &ReplicaRead, rows: &mut Vec<Vec<String>>
         let value = sibling.value_base64.as_ref().and_then(|t| BASE64_STANDARD.decode(t).ok());
         let size = value.as_ref().map_or("-".into(), |value| grouped(value.len() as u64));
         let dot = format!("{}:{}", actor(&sibling.dot.actor), sibling.dot.count);
-        let written = sibling.written_ms.to_string();
+        let written = rfc3339(sibling.written_ms);
         let shown = shown(sibling, value.as_deref());
         rows.push(row(head, [digest, &dot, &written, &size, &shown]));
     }
@@ -384,7 +316,7 @@ fn shown(sibling: &ReplicaSibling, value: Option<&[u8]>) -> String {
         None => "(no value in the response)".to_owned(),
     };
     match sibling.expires_ms {
-        Some(at) => format!("{text} (expires at {at} ms)"),
+        Some(at) => format!("{text} (expires at {})", rfc3339(at)),
         None => text,
     }
 }
@@ -417,6 +349,7 @@ pub fn short(id: NodeId) -> String {
 
 #[cfg(test)]
 mod tests {
+    use kvasir_core::admin_api::DiskDamage;
     use serde_json::json;
 
     use super::*;
@@ -450,7 +383,7 @@ mod tests {
         let mut node = node(0, "alive");
         let damage = DiskDamage { quarantined_tables: 2, damaged_tables: 1, lost_ranges: 4 };
         node.load.as_mut().unwrap().damage = Some(damage);
-        let told = damaged(&node, damage);
+        let told = crate::cluster::advice::damaged(&node, damage);
         assert!(
             told.contains("3 corrupted SSTables") && told.contains("4 key ranges lost"),
             "{told}"
@@ -627,11 +560,11 @@ PARTITION  OWNERS
             "\
 default/cart  hash 24aa000000000000  partition 0 of 2^1  owners aaaaaaaa bbbbbbbb cccccccc
 
-ST  NODE      ROLE   DIGEST    DOT         WRITTEN MS  BYTES  VALUE
-UM  aaaaaaaa  owner  d1d1d1d1  000000.1:1        1000      4  milk
-UM  aaaaaaaa  owner  d1d1d1d1  000000.2:1        1000      -  (deleted)
-UM  bbbbbbbb  owner  d2        000000.1:1        1000      4  milk
-DM  cccccccc  owner  -         -                    -      -  (no server responded)
+ST  NODE      ROLE   DIGEST    DOT         WRITTEN                   BYTES  VALUE
+UM  aaaaaaaa  owner  d1d1d1d1  000000.1:1  1970-01-01T00:00:01.000Z      4  milk
+UM  aaaaaaaa  owner  d1d1d1d1  000000.2:1  1970-01-01T00:00:01.000Z      -  (deleted)
+UM  bbbbbbbb  owner  d2        000000.1:1  1970-01-01T00:00:01.000Z      4  milk
+DM  cccccccc  owner  -         -           -                             -  (no server responded)
 
 2 of 3 owners responded, with different records; a read at r=all repairs them"
         );

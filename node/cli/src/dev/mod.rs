@@ -437,5 +437,5 @@ fn status_arguments(cluster: &Cluster) -> StatusArguments {
     let credentials = cluster.credentials();
     let target = Target { server, output, credentials };
     let (admin, timeout) = (Some(cluster.admin_urls()), Duration::from_secs(5));
-    StatusArguments { admin: AdminTarget { admin, target, timeout } }
+    StatusArguments { wait: None, admin: AdminTarget { admin, target, timeout } }
 }

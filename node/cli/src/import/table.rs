@@ -8,6 +8,7 @@ use std::fmt;
 use super::csv::{AfterQuote, Cell, Record, is_blank};
 use super::layout::{Form, Layout, Unclear, Wishes};
 use super::line::{One, Pair, pair};
+use crate::output::counted;
 
 /// Most records at the beginning that are looked at.
 const LOOK: usize = 1_000;
@@ -77,7 +78,11 @@ impl Table {
         }
         let last = self.key.max(self.value);
         if found <= last {
-            return Err(format!("it has {found} cells separated by {between}, not {}", self.width));
+            return Err(format!(
+                "it has {} separated by {between}, not {}",
+                counted(found as u64, "cell"),
+                self.width
+            ));
         }
         let mut take = |column: usize| std::mem::take(&mut cells[column].text);
         let (key, value) = (take(self.key), take(self.value));
@@ -503,7 +508,7 @@ mod tests {
         assert_eq!(pair(";;"), Ok(None));
         assert_eq!(pair("key;value;note"), Ok(None), "two files, one behind the other");
         assert!(pair("apple;1;a;b").unwrap_err().contains("4 cells, not 3"));
-        assert!(pair("apple").unwrap_err().contains("1 cells separated by `;`"));
+        assert!(pair("apple").unwrap_err().contains("1 cell separated by `;`"));
         assert!(pair(";1").unwrap_err().contains("the key is empty"));
     }
 }

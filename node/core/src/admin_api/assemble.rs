@@ -33,7 +33,6 @@ impl Answering<'_> {
     pub fn status(self) -> Status {
         let heard: BTreeMap<NodeId, &MemberView> =
             self.members.iter().map(|view| (view.id, view)).collect();
-        let serves = |id: NodeId| heard.get(&id).is_some_and(|view| view.serves());
         let defaults = self.ring.map(|ring| &ring.document().defaults);
         let levels: (Level, Level) = match defaults {
             Some(BucketSettings { r, w, .. }) => (*r, *w),
@@ -45,15 +44,21 @@ impl Answering<'_> {
             (None, Some(view)) => view.labels.datacenter.as_str(),
             (None, None) => "",
         };
-        let partitions = self
-            .ring
-            .map_or_else(PartitionHealth::default, |ring| PartitionHealth::of(ring, serves, local));
+        let count = |members: &[MemberView]| {
+            self.ring.map(|ring| PartitionHealth::of(ring, members, local)).unwrap_or_default()
+        };
+        let partitions = count(self.members);
+        let mut safety = partitions.safety(levels);
+        if self.load.as_ref().and_then(|load| load.damage).is_some_and(|d| d.lost_ranges > 0) {
+            let others = self.members.iter().filter(|view| view.id != self.node);
+            safety = safety.with_lost_ranges(&count(&Vec::from_iter(others.cloned())));
+        }
         let owns = |view: &&MemberView| {
             self.ring.is_some_and(|ring| ring.document().members.contains_key(&view.id))
         };
         let full = self.members.iter().filter(owns).filter(|v| v.serves() && v.disk_full).count();
         Status {
-            safety: partitions.safety(levels).with_full_disks(full),
+            safety: safety.with_full_disks(full),
             answered_by: self.node,
             server_version: self.server_version.to_owned(),
             cluster: self.ring.map(|ring| cluster(ring, &heard)),
@@ -180,7 +185,7 @@ fn row(id: NodeId, member: Option<&Member>, view: Option<&MemberView>, now_ms: u
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::admin_api::Verdict;
     use crate::gossip::{DocumentId, Gossip, GossipConfig, Me, NotServing, Status as Belief};
@@ -188,7 +193,7 @@ mod tests {
     use crate::ring::Sealed;
     use crate::ring::fixtures::{cluster, node};
 
-    fn view(number: u8, status: Belief, document: Option<DocumentId>) -> MemberView {
+    pub fn view(number: u8, status: Belief, document: Option<DocumentId>) -> MemberView {
         let me = Me {
             id: node(number),
             boot: 3,
@@ -291,6 +296,40 @@ mod tests {
             (&json["notServing"], &json["liveness"]),
             (&"needsRebuild".into(), &"alive".into())
         );
+    }
+
+    /// The verdict of node 0, which has lost so many key ranges, while the first `up` nodes run.
+    fn safety(document: Document, up: u8, lost_ranges: u64) -> crate::admin_api::Safety {
+        let members = Vec::from_iter((0..up).map(|number| view(number, Belief::Alive, None)));
+        let damage = Some(crate::admin_api::DiskDamage { lost_ranges, ..Default::default() });
+        let answering = Answering {
+            node: node(0),
+            server_version: "0.1.0",
+            ring: Some(&Ring::new(Sealed::new(document))),
+            members: &members,
+            now_ms: 0,
+            load: Some(NodeLoad { damage, ..NodeLoad::default() }),
+        };
+        answering.status().safety
+    }
+
+    #[test]
+    fn fallback_nodes_keep_a_cluster_available_unless_it_is_strict() {
+        let mut document = cluster(5, 3);
+        let sloppy = safety(document.clone(), 3, 0);
+        assert_eq!(sloppy.verdict, Verdict::Degraded);
+        assert!(sloppy.sentence.contains("strict and atomic requests fail for"), "{sloppy:?}");
+        document.defaults.sloppy = false;
+        assert_eq!(safety(document, 3, 0).verdict, Verdict::Unavailable);
+        assert_eq!(safety(cluster(3, 3), 1, 0).verdict, Verdict::Unavailable);
+    }
+
+    #[test]
+    fn a_node_with_lost_key_ranges_is_not_safe() {
+        assert_eq!(safety(cluster(1, 1), 1, 0).verdict, Verdict::Safe);
+        assert_eq!(safety(cluster(1, 1), 1, 1).verdict, Verdict::Missing);
+        assert_eq!(safety(cluster(3, 3), 3, 1).verdict, Verdict::Degraded);
+        assert_eq!(safety(cluster(3, 3), 2, 1).verdict, Verdict::Unavailable);
     }
 
     #[test]

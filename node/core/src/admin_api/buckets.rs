@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{ClusterId, NodeId};
-use crate::ring::{BucketName, BucketSettings, Document, Restores};
+use crate::ring::{BucketName, BucketSettings, Document, Partition, Restores, Ring};
 
 /// `GET` and `PUT /v1/buckets/{bucket}`: what holds for one bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +39,9 @@ pub struct BucketList {
     /// Unfinished restores.
     #[serde(default, skip_serializing_if = "Restores::is_empty")]
     pub restores: Restores,
+    /// How many owners of each partition are up. Empty while every partition has a majority.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub owners_up: Vec<u32>,
 }
 
 /// `POST /v1/buckets/{bucket}/clear`.
@@ -88,6 +91,21 @@ impl BucketList {
             buckets,
             cluster,
             restores: document.restores.clone(),
+            owners_up: Vec::new(),
         }
+    }
+
+    /// Adds what a backup of the survivors needs to know, if some partition has no majority.
+    #[must_use]
+    pub fn with_owners_up(self, ring: &Ring, is_up: impl Fn(NodeId) -> bool) -> Self {
+        let mut lacks_majority = false;
+        let count = |partition| {
+            let slots = ring.seats(partition);
+            let up = slots.iter().filter(|slot| slot.reader.is_some_and(&is_up)).count();
+            lacks_majority |= up * 2 <= slots.len();
+            up as u32
+        };
+        let owners_up = Partition::all(ring.document().partition_bits).map(count).collect();
+        if lacks_majority { Self { owners_up, ..self } } else { self }
     }
 }

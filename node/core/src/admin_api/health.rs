@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::sharing::SharedMachine;
+use crate::gossip::{self, MemberView};
+use crate::hinted_handoff::Fallbacks;
 use crate::id::NodeId;
 use crate::quorum::{Level, Progress, Tally};
 use crate::ring::{Partition, Ring};
@@ -27,10 +29,13 @@ pub struct PartitionHealth {
     pub no_quorum: u32,
     /// No owner is up: the data cannot be read now.
     pub no_owner: u32,
-    /// The default read level cannot be reached from the answering node.
+    /// The default read level cannot be reached by owners alone.
     pub unreadable: u32,
     /// The default write level cannot be reached by owners alone.
     pub unwritable: u32,
+    /// Reads or writes with the default settings fail, even with the help of fallback nodes.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub unavailable: u32,
     /// A slot is changing hands.
     pub moving: u32,
     /// Two of its copies stand on one machine: see [`SharedMachine`].
@@ -40,15 +45,19 @@ pub struct PartitionHealth {
     pub by_copies: BTreeMap<u32, u32>,
 }
 
+fn is_zero(count: &u32) -> bool {
+    *count == 0
+}
+
 /// What the counts mean for the data, best first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Verdict {
     /// Every partition has all its copies.
     Safe,
-    /// Copies are missing, everything is readable and writable at the default levels.
+    /// Replicas are missing, but reads and writes with the default settings succeed.
     Degraded,
-    /// Some partition cannot be read or written at the default levels.
+    /// Reads or writes with the default settings fail for some partition.
     Unavailable,
     /// Some partition has no copy on a node that is up.
     Missing,
@@ -69,7 +78,7 @@ pub struct Safety {
 impl PartitionHealth {
     /// Counts the partitions, each given by its owners with their data centers and by whether one
     /// of its slots is moving. `r` and `w` are the default levels, `local` is the data center they
-    /// are judged from.
+    /// are judged from. No fallback nodes are counted.
     pub fn count<'a, D: AsRef<str> + 'a>(
         partitions: impl IntoIterator<Item = (&'a [(NodeId, D)], bool)>,
         is_up: impl Fn(NodeId) -> bool,
@@ -79,7 +88,7 @@ impl PartitionHealth {
         let mut health = Self::default();
         for (owners, moving) in partitions {
             let up = owners.iter().filter(|(node, _)| is_up(*node)).count();
-            let reaches = |level| reaches(level, owners, &is_up, local);
+            let reaches = |level| reaches(level, owners, &is_up, local, Fallbacks::default());
             health.total += 1;
             health.whole += u32::from(up == owners.len());
             health.under_replicated += u32::from(up < owners.len());
@@ -87,15 +96,19 @@ impl PartitionHealth {
             health.no_owner += u32::from(up == 0);
             health.unreadable += u32::from(!reaches(r));
             health.unwritable += u32::from(!reaches(w));
+            health.unavailable += u32::from(!reaches(r) || !reaches(w));
             health.moving += u32::from(moving);
             *health.by_copies.entry(up as u32).or_default() += 1;
         }
         health
     }
 
-    /// Counts the partitions of a ring at its default levels, from the data center `local`.
-    pub fn of(ring: &Ring, is_up: impl Fn(NodeId) -> bool, local: &str) -> Self {
+    /// Counts the partitions of a ring with its default settings, from the data center `local`.
+    pub fn of(ring: &Ring, members: &[MemberView], local: &str) -> Self {
         let document = ring.document();
+        let serving = members.iter().filter(|member| member.serves());
+        let serving: BTreeMap<_, _> = serving.map(|member| (member.id, member.status)).collect();
+        let is_up = |node| serving.contains_key(&node);
         let owners: Vec<Vec<(NodeId, &str)>> = Partition::all(document.partition_bits)
             .map(|partition| {
                 // A slot that cannot count is a copy on no node.
@@ -107,9 +120,21 @@ impl PartitionHealth {
             .collect();
         let moving = document.table.iter().map(|entry| entry.moving().is_some());
         let levels = (document.defaults.r, document.defaults.w);
-        let owners = owners.iter().map(Vec::as_slice);
-        let shared_machine = SharedMachine::partitions_in(&SharedMachine::all(document));
-        Self { shared_machine, ..Self::count(owners.zip(moving), is_up, levels, local) }
+        let partitions = owners.iter().map(Vec::as_slice).zip(moving);
+        let mut health = Self::count(partitions, is_up, levels, local);
+        health.shared_machine = SharedMachine::partitions_in(&SharedMachine::all(document));
+        if health.unavailable > 0 && document.defaults.sloppy {
+            // Coordinators do not pick a suspect node as a fallback.
+            let is_alive = |node| serving.get(&node) == Some(&gossip::Status::Alive);
+            let fails = |(partition, owners): &(Partition, &Vec<(NodeId, &str)>)| {
+                let fallbacks = Fallbacks::new(ring, *partition, is_alive);
+                let reaches = |level| reaches(level, owners, is_up, local, fallbacks.clone());
+                !reaches(levels.0) || !reaches(levels.1)
+            };
+            let all = Partition::all(document.partition_bits).zip(&owners);
+            health.unavailable = all.filter(fails).count() as u32;
+        }
+        health
     }
 
     /// What the counts mean.
@@ -118,7 +143,7 @@ impl PartitionHealth {
             Verdict::Unformed
         } else if self.no_owner > 0 {
             Verdict::Missing
-        } else if self.unreadable > 0 || self.unwritable > 0 {
+        } else if self.unavailable > 0 {
             Verdict::Unavailable
         } else if self.under_replicated > 0 {
             Verdict::Degraded
@@ -136,16 +161,19 @@ impl PartitionHealth {
             Verdict::Safe => {
                 format!("all replicas are up (r={r}, w={w})")
             }
+            Verdict::Degraded if self.no_quorum + self.unreadable + self.unwritable > 0 => format!(
+                "plain requests work at r={r} and w={w}, but reads may be stale; {}",
+                self.stronger_requests()
+            ),
             Verdict::Degraded => format!(
                 "all data readable at r={r} and writable at w={w}; {} have replicas on nodes \
                  that are down or not serving data (fewest replicas up: {fewest})",
                 of(self.under_replicated)
             ),
             Verdict::Unavailable => format!(
-                "{} cannot be read at r={r}, {} cannot be written at w={w} by their owners; \
-                 every partition still has a replica up",
-                of(self.unreadable),
-                of(self.unwritable)
+                "requests at r={r} or w={w} fail for {}; every partition still has a replica up, \
+                 which r=one can read",
+                of(self.unavailable)
             ),
             Verdict::Missing => {
                 format!("{} have no replica up", of(self.no_owner))
@@ -158,9 +186,44 @@ impl PartitionHealth {
         };
         Safety { verdict, sentence: sentence + &shared }
     }
+
+    /// Which of the requests that count only owners fail.
+    fn stronger_requests(&self) -> String {
+        let total = self.total;
+        match (self.unreadable.max(self.unwritable), self.no_quorum) {
+            (0, atomic) => format!("atomic requests fail for {atomic} of {total} partitions"),
+            (strict, 0) => format!("strict requests fail for {strict} of {total} partitions"),
+            (strict, atomic) if strict == atomic => {
+                format!("strict and atomic requests fail for {strict} of {total} partitions")
+            }
+            (strict, atomic) => format!(
+                "strict requests fail for {strict} and atomic ones for {atomic} of {total} partitions"
+            ),
+        }
+    }
 }
 
 impl Safety {
+    /// The same for a node that has lost key ranges, whose reads only other replicas can serve.
+    /// `others` counts the partitions without that node.
+    #[must_use]
+    pub fn with_lost_ranges(self, others: &PartitionHealth) -> Self {
+        let verdict = match others.verdict() {
+            // Fallback nodes do not make up for a replica that responds with an error.
+            Verdict::Degraded if others.unreadable > 0 => Verdict::Unavailable,
+            verdict => verdict,
+        };
+        if verdict <= self.verdict {
+            return self;
+        }
+        let effect = match verdict {
+            Verdict::Missing => "reads of them fail, since no other replica is up",
+            Verdict::Unavailable => "reads of them may fail, since too few other replicas are up",
+            _ => "other replicas serve them until they are rebuilt",
+        };
+        Self { verdict, sentence: format!("this node has lost key ranges: {effect}") }
+    }
+
     /// The same where the disks of so many nodes are full: what is written meanwhile lacks a copy on each.
     #[must_use]
     pub fn with_full_disks(self, nodes: usize) -> Self {
@@ -181,21 +244,24 @@ impl Safety {
     }
 }
 
-/// Whether the owners that are up can reach a level. A level that the partition can never satisfy
-/// counts as not reached.
+/// Whether the owners that are up, and fallback nodes in place of the others, can reach a level.
+/// A level that the partition can never satisfy counts as not reached.
 fn reaches<D: AsRef<str>>(
     level: Level,
     owners: &[(NodeId, D)],
     is_up: impl Fn(NodeId) -> bool,
     local: &str,
+    mut fallbacks: Fallbacks,
 ) -> bool {
     let Ok(mut tally) = Tally::new(level, owners, local) else { return false };
-    for (node, _) in owners.iter().filter(|(node, _)| is_up(*node)) {
-        if tally.ack(*node) == Ok(Progress::Done) {
-            return true;
+    let mut counts = |(owner, datacenter): &(NodeId, D)| {
+        let node = if is_up(*owner) { *owner } else { fallbacks.take(datacenter.as_ref())? };
+        if node != *owner {
+            tally.stand_in(*owner, node).ok()?;
         }
-    }
-    false
+        tally.ack(node).ok()
+    };
+    owners.iter().any(|owner| counts(owner) == Some(Progress::Done))
 }
 
 impl Verdict {
@@ -214,6 +280,7 @@ impl Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::admin_api::assemble::tests::view;
 
     fn node(number: u8) -> NodeId {
         NodeId::from_bytes([number; 16])
@@ -256,13 +323,14 @@ mod tests {
     fn a_shared_machine_is_said_whatever_the_verdict() {
         let mut document = crate::ring::fixtures::cluster(3, 3);
         let levels = (Level::Quorum, Level::Quorum);
+        let all = [0, 1, 2].map(|number| view(number, gossip::Status::Alive, None));
         let apart = Ring::new(crate::ring::Sealed::new(document.clone()));
-        let apart = PartitionHealth::of(&apart, |_| true, "dc1");
+        let apart = PartitionHealth::of(&apart, &all, "dc1");
         assert_eq!(apart.shared_machine, 0);
         assert!(!apart.safety(levels).sentence.contains("machine"));
         document.members.values_mut().for_each(|member| member.machine = "w1".into());
         let shared = Ring::new(crate::ring::Sealed::new(document));
-        let shared = PartitionHealth::of(&shared, |_| true, "dc1");
+        let shared = PartitionHealth::of(&shared, &all, "dc1");
         assert_eq!((shared.shared_machine, shared.verdict()), (shared.total, Verdict::Safe));
         let sentence = shared.safety(levels).sentence;
         assert!(sentence.ends_with("partitions have two replicas on one machine"), "{sentence}");

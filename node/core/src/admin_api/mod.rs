@@ -20,6 +20,7 @@ pub mod planned;
 pub mod probes;
 pub mod problem;
 pub mod repair;
+pub mod replacement;
 pub mod replica;
 pub mod routes;
 pub mod sharing;
@@ -43,6 +44,7 @@ pub use repair::{
     ComparedFirst, Comparison, ComparisonCause, RepairAction, RepairRequest, RepairStatus,
     TreeStatus,
 };
+pub use replacement::Replacement;
 pub use replica::{ActorName, DotName, ReplicaRead, ReplicaSibling, VersionRow};
 pub use sharing::SharedMachine;
 pub use status::{

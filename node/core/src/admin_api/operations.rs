@@ -265,7 +265,8 @@ impl From<OperationRefused> for Problem {
             }
             OperationRefused::TooFewCopies(_) => Problem::new(code::BAD_REQUEST, detail)
                 .fact("rule", "too_few_copies")
-                .hint("start one of the lost nodes, if its disk is intact"),
+                .hint("start one of the lost nodes if its disk is intact; otherwise run `kvasir backup \
+                       create DIRECTORY -r one`, and restore that into a new cluster"),
             OperationRefused::NotRunning(_) => Problem::new(code::NOT_CANCELLABLE, detail),
             OperationRefused::NoPlan(refused) => {
                 Problem::new(code::BAD_REQUEST, detail).fact("rule", refused.code())

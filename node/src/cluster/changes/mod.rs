@@ -30,7 +30,7 @@ pub struct Changes(pub Rc<Control>);
 /// What a node answers that belongs to no cluster.
 pub fn not_formed() -> Box<Problem> {
     let problem = Problem::new(code::NOT_FORMED, "this node is not part of a cluster yet");
-    Box::new(problem.hint("form one with `kvasir init`"))
+    Box::new(problem.hint("`kvasir status` on this node says how to form or join one"))
 }
 
 impl Changes {

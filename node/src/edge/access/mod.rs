@@ -177,8 +177,8 @@ impl Access {
         }
         let bucket = wish.bucket.escape_ascii().to_string();
         let what = match bucket.is_empty() {
-            true => format!("permission to {missing} in all buckets (`*`)"),
-            false => format!("permission to {missing} in the bucket `{bucket}`"),
+            true => format!("the permission `{missing}` in all buckets (`*`)"),
+            false => format!("the permission `{missing}` in the bucket `{bucket}`"),
         };
         let mut refusal = lacking(&known, &what);
         refusal.missing = Some(Box::new((missing.to_string(), bucket)));

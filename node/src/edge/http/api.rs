@@ -168,7 +168,11 @@ impl<C: Coordinator + 'static> Api<C> {
         let operation = if begun { operation } else { Operation::Other };
         let answer = answer.unwrap_or_else(|problem| {
             let problem = if stores { problem.of_write() } else { problem };
-            problem.answer()
+            let is_outside = problem.code() == Code::NotFormed;
+            match is_outside.then(|| self.buckets.admission_advice()).flatten() {
+                Some(advice) => problem.next(advice).answer(),
+                None => problem.answer(),
+            }
         });
         if answer.body().is_in_pieces() {
             // Counted at its end, by whoever makes the pieces.

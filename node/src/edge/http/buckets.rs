@@ -50,6 +50,11 @@ pub trait Buckets {
     /// [`SettingsError::NotFormed`].
     fn list(&self) -> Result<BucketList, SettingsError>;
 
+    /// What to do about this node, if it is outside a cluster that exists.
+    fn admission_advice(&self) -> Option<String> {
+        None
+    }
+
     /// Changes settings of one bucket, and gives it an entry if it has none. Answers when a majority
     /// of the members accepted the change; it goes on when nobody waits any more.
     fn change(

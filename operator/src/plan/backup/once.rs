@@ -38,7 +38,7 @@ pub fn plan(seen: &Seen) -> (KVBackupStatus, Option<Value>) {
             (waits(what), None)
         }
         (None, None) => (waits(format!("there is no KVCluster {name} in this namespace")), None),
-        (None, Some(cluster)) => match (unavailable(cluster), &seen.other) {
+        (None, Some(cluster)) => match (obstacle(&seen.backup, cluster), &seen.other) {
             (Some(why), _) => (waits(format!("cluster {name} is not available yet: {why}")), None),
             (None, Some(other)) => (waits(behind(other)), None),
             (None, None) => {
@@ -71,6 +71,17 @@ fn behind(other: &JobSeen) -> String {
         ),
         false => waiting,
     }
+}
+
+/// Why the backup cannot start. One of the survivors needs only a node that responds.
+fn obstacle(backup: &KVBackup, cluster: &KVCluster) -> Option<String> {
+    let mut conditions = cluster.status.iter().flat_map(|status| &status.conditions);
+    let has_survivors = conditions.any(|held| {
+        held.type_ == condition::AVAILABLE
+            && ["QuorumMissing", "DataMissing"].contains(&&*held.reason)
+    });
+    let proceeds = backup.spec.allow_without_quorum && has_survivors && !cluster.awaits_restore();
+    unavailable(cluster).filter(|_| !proceeds)
 }
 
 /// Why the data of the cluster cannot be read.

@@ -81,6 +81,7 @@ impl Backups {
 
     async fn create(&self, way: &Way) -> Result<String, String> {
         let arguments = Create {
+            r: kvasir_cli::backup::ReadLevel::Quorum,
             place: PlaceName::Folder(self.folder.path().to_owned()),
             buckets: vec!["redis-0".to_string()],
             keep: None,

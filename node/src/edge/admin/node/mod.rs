@@ -210,13 +210,9 @@ impl AdminBackend for Backend {
 impl Backend {
     /// What a node that belongs to no cluster waits for.
     fn outside(&self) -> String {
-        match self.control.gossip.borrow().newest_document() {
+        match self.shared.views.load().admission_advice() {
             None => "no cluster yet. try: kvasir init".to_string(),
-            Some((heard, _)) => format!(
-                "not a member: the cluster document at epoch {} does not list node {}. try: \
-                 submit a `join` operation for it",
-                heard.epoch, self.control.identity.node
-            ),
+            Some(advice) => format!("not a member. {advice}"),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! What a node reports of itself and of the cluster: status and figures, made from memory.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use kvasir_core::admin_api::assemble::Answering;
@@ -23,11 +23,8 @@ use crate::shared::Shared;
 use crate::tls::{PORTS, Port, Report, Tls};
 
 fn health(control: &Control, members: &[MemberView]) -> PartitionHealth {
-    let up: BTreeSet<NodeId> = members.iter().filter(|m| m.serves()).map(|m| m.id).collect();
     match control.formed.borrow().as_ref() {
-        Some(formed) => {
-            PartitionHealth::of(&formed.ring, |node| up.contains(&node), &control.datacenter)
-        }
+        Some(formed) => PartitionHealth::of(&formed.ring, members, &control.datacenter),
         None => PartitionHealth::default(),
     }
 }

@@ -1,0 +1,149 @@
+//! The procedures of the recovery page as printed, on real nodes, with every key compared.
+
+use crate::readme::{readme, shell};
+use crate::setup::run;
+
+/// Node N runs on `machine-N`, in the data center `DC[N]`. Commands go to node 1.
+pub const NODES: &str = r#"
+export KVASIR_URL=127.0.0.1:$((BASE+1)) KVASIR_ADMIN_URL=127.0.0.1:$((BASE+201))
+start() {
+  for n in "$@"; do
+    kvasir serve --set node.data_dir=data-$n --set node.machine=machine-$n --set workers.count=1 \
+      --set node.datacenter=${DC[n]:-dc1} --set "node.seeds=[\"127.0.0.1:$((BASE+101))\"]" \
+      --set http.listen=127.0.0.1:$((BASE+n)) --set peer.listen=127.0.0.1:$((BASE+100+n)) \
+      --set admin.listen=127.0.0.1:$((BASE+200+n)) >log-$n 2>&1 &
+    pid[n]=$!
+  done
+}
+crash() { for n in "$@"; do kill -9 ${pid[n]}; wait ${pid[n]} || true; done; }
+lose() { crash "$@"; for n in "$@"; do rm -r data-$n; done; }
+says() { kvasir status "${@:2}" >status || true; grep -- "$1" status; }
+keys() { kvasir export orders "$@" | sort; }
+fill() {
+  kvasir bucket set orders --mode siblings -w all
+  seq 500 | sed 's|.*|order/&\t& pieces|' >orders.tsv
+  kvasir import orders.tsv --bucket orders
+  keys >before; [ $(wc -l <before) = 500 ]
+}
+intact() { keys -r all | diff before -; kvasir bucket list | grep '^orders .* all '; }
+"#;
+
+/// Runs a script in which `STEP1`, `STEP2` stand for the commands under a heading of the page.
+fn follow(heading: &str, script: &str) {
+    let page = readme("docs/operate/recovery.md");
+    let section = page.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
+    let mut script = format!("{NODES}{script}");
+    let steps = shell(section).into_iter().filter(|block| !block.contains("kubectl"));
+    for (number, commands) in (1..).zip(steps) {
+        let step = format!("STEP{number}");
+        assert!(script.contains(&step), "nothing runs {commands}");
+        script = script.replace(&step, &commands);
+    }
+    run(&script);
+}
+
+#[test]
+fn every_message_about_one_lost_volume_has_the_command_that_replaces_it() {
+    follow(
+        "One volume",
+        r#"start 1 2 3; kvasir init --nodes 3; fill
+        lose 3; start 3
+        soon says 'next: .*ring apply replace'
+        command=$(grep -o 'kvasir ring apply replace .*' status)
+        blank="--server 127.0.0.1:$((BASE+3)) --admin 127.0.0.1:$((BASE+203))"
+        soon says "$command --admin" $blank
+        fails "$command" kvasir get orders order/1 --server 127.0.0.1:$((BASE+3))
+        grep "$command" log-3
+        kvasir ring plan join machine-3 2>warning; grep "$command" warning
+        fails 'is not up' kvasir status --wait 2s
+        STEP1
+        intact"#,
+    );
+}
+
+#[test]
+fn a_restarted_survivor_is_restored_into_a_new_cluster() {
+    follow(
+        "A majority",
+        r#"start 1 2 3; kvasir init --nodes 3; fill
+        kvasir backup create rescue
+        lose 2 3; start 2 3; soon says 'next: 2 of 3 members .* -r one'
+        fails '-r one' kvasir ring apply replace machine-2 --by machine-2 --yes --timeout 1s
+        fails '-r one' kvasir backup create rescue --timeout 1s
+        crash 1; start 1; soon kvasir get orders order/1 -r one
+        STEP1
+        kvasir backup create rescue -r one --keep 1 2>warning; grep 'recent writes' warning
+        kvasir backup list rescue >list
+        [ $(grep -c 'no quorum' list) = 1 ]; grep complete list
+        lose 1 2 3; start 1 2 3
+        { STEP2 } 2>warning; grep 'recent writes may be missing' warning
+        intact"#,
+    );
+}
+
+#[test]
+#[ignore = "starts real nodes: tests/run slow"]
+fn a_backup_of_the_survivors_names_the_lost_partitions_and_has_every_other_key() {
+    follow(
+        "A majority",
+        r#"start 1 2 3 4 5; kvasir init --nodes 5; fill
+        lose 4 5; start 4 5; soon says 'next: 2 of 5 members .* -r one'
+        lose 3; soon says MISSING
+        lost=$(grep -o '[0-9]* of [0-9]* partitions' status)
+        keys -r one --partial >left; [ $(wc -l <left) -lt 500 ]; grep -cFf left before
+        { STEP1 } 2>warning; grep "$lost had no replica left" warning
+        lose 1 2 4 5; start 1 2 3
+        { STEP2 } 2>warning; grep "$lost had no replica left" warning
+        mv left before; intact"#,
+    );
+}
+
+#[test]
+#[ignore = "starts real nodes: tests/run slow"]
+fn a_cluster_that_lost_a_data_center_is_restored_from_the_other() {
+    follow(
+        "A data center",
+        r#"DC=([4]=dc2 [5]=dc2 [6]=dc2); start 1 2 3 4 5 6
+        kvasir init --nodes 6 --replicas dc1=3,dc2=3; fill
+        lose 4 5 6; soon says 'next: 3 of 6 members .* -r one'
+        keys -r local_quorum | diff before -
+        STEP1
+        lose 1 2 3; start 1 2 3 4 5 6
+        STEP2
+        intact"#,
+    );
+}
+
+#[test]
+#[ignore = "starts real nodes: tests/run slow"]
+fn a_cluster_that_lost_everything_is_restored() {
+    follow(
+        "Everything",
+        "start 1 2 3; kvasir init --nodes 3; fill; kvasir backup create nightly
+        lose 1 2 3; start 1 2 3
+        STEP1
+        intact",
+    );
+}
+
+#[test]
+fn keys_deleted_by_mistake_are_copied_back() {
+    follow(
+        "Data deleted",
+        "start 1; kvasir init --nodes 1 --replicas 1; fill; kvasir backup create nightly
+        for key in 42 420 429; do kvasir del orders order/$key; done
+        kvasir put orders order/501 later; keys --prefix order/501 | sort -o before before -
+        STEP1
+        intact",
+    );
+}
+
+#[test]
+fn status_waits_until_a_restarted_node_has_the_writes_that_it_missed() {
+    run(&format!(
+        r#"{NODES} start 1 2 3; kvasir init --nodes 3
+        crash 3; seq 6000 | sed 's|.*|k&\tv|' >keys.tsv; kvasir import keys.tsv --bucket orders
+        start 3; kvasir status --wait --admin 127.0.0.1:$((BASE+203))
+        crash 1 2; [ $(keys -r one --server 127.0.0.1:$((BASE+3)) | wc -l) = 6000 ]"#
+    ));
+}
