@@ -163,7 +163,7 @@ async fn a_node_that_outlives_its_pod_keeps_the_revocation_pending() {
     bench.delete("kvusers", "shop");
     bench.rounds(&mut life, 3).await;
     // Until the world takes a turn, no kubelet stops the node.
-    bench.world.api.with_store(|store| _ = store.remove(&crate::api::key("pods", NS, LAGGING)));
+    bench.world.api.with_store(|store| store.remove(&crate::api::key("pods", NS, LAGGING)));
     for _ in 0..3 {
         bench.pass(&mut life).await;
         assert!(

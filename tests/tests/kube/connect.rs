@@ -71,12 +71,7 @@ fn as_stranger(scenario: &Scenario, name: &str, image: &str, arguments: &[&str])
 fn strangers_are_refused(scenario: &Scenario) {
     let node = format!("localhost/release/kvasir:{VERSION}");
     for (name, image, arguments, why) in [
-        (
-            "https",
-            &*node,
-            ["get", "check", "1", "--server=https://store:8098"],
-            "requires permission",
-        ),
+        ("https", &*node, ["get", "check", "1", "--server=https://store:8098"], "token_required"),
         ("http", &*node, ["get", "check", "1", "--server=http://store:8098"], "TLS"),
         (
             "redis",
