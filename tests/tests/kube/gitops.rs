@@ -90,7 +90,11 @@ fn a_node_that_is_down_is_a_fault(kvc: &Kvc<'_>) {
         {"type": "Degraded", "status": "True", "reason": "MembersDown"},
     ]);
     let program = std::env::var("KVASIR_HEALTH").expect("KVASIR_HEALTH is set by tests/run kube");
-    let said = command(&program, &[&health_check()], &json!({"items": [object]}).to_string());
+    let said = command(
+        &program,
+        &[&health_check()],
+        &json!({"apiVersion": "v1", "kind": "List", "items": [object]}).to_string(),
+    );
     assert_eq!(said.out.trim(), "KVCluster/db InProgress Degraded", "{}", said.err);
 }
 
