@@ -50,6 +50,6 @@ fn a_rolling_restart_behind_haproxy_fails_no_request() {
         done
         kvasir status --wait 2m
         touch finished; wait $a $b
-        sort codes-* | uniq -c >&2
+        sort codes-* | uniq -c >&2; cat haproxy.log >&2
         [ "$(echo $(sort -u codes-*))" = '200 204' ]; [ $(cat codes-* | wc -l) -gt 1000 ]"#));
 }

@@ -6,10 +6,11 @@ use crate::setup::run;
 /// Node N runs on `machine-N`, in the data center `DC[N]`. Commands go to node 1.
 pub const NODES: &str = r#"
 export KVASIR_URL=127.0.0.1:$((BASE+1)) KVASIR_ADMIN_URL=127.0.0.1:$((BASE+201))
+seeds="\"127.0.0.1:$((BASE+101))\", \"127.0.0.1:$((BASE+102))\", \"127.0.0.1:$((BASE+103))\""
 start() {
   for n in "$@"; do
     kvasir serve --set node.data_dir=data-$n --set node.machine=machine-$n --set workers.count=1 \
-      --set node.datacenter=${DC[n]:-dc1} --set "node.seeds=[\"127.0.0.1:$((BASE+101))\"]" \
+      --set node.datacenter=${DC[n]:-dc1} --set "node.seeds=[$seeds]" \
       --set http.listen=127.0.0.1:$((BASE+n)) --set peer.listen=127.0.0.1:$((BASE+100+n)) \
       --set admin.listen=127.0.0.1:$((BASE+200+n)) >log-$n 2>&1 &
     pid[n]=$!
