@@ -170,17 +170,11 @@ proptest! {
                 copies.write(at, T, change);
             }
         }
-        let stamped_ms = at.map(|at| T + copies.ahead_ms[at]).into_iter().min().unwrap_or(T);
         let end = Key::of(&copies.settled(), T);
         // A life that is over deletes the key.
         let wrote = |what: &What| matches!(what, What::Set(..) | What::Delete | What::Write(..) | What::Live(Until::Time(T)));
         let written = keys.iter().zip(&steps).filter(|((_, told), step)| told.done && wrote(&step.what));
-        let mut written: Vec<Option<Bytes>> = written.map(|((key, _), _)| key.value()).collect();
-        // A SET whose timestamp is past the deadline ends the TTL that the other write has kept.
-        let keeps_ttl = |one: usize| matches!(steps[one].what, What::Write(..) | What::Set(_, Until::Kept));
-        let sets_ttl = |one: usize| keys[one].1.done && matches!(steps[one].what, What::Set(..)) && !keeps_ttl(one);
-        let kept = (0..2).filter(|one| keeps_ttl(*one) && sets_ttl(1 - one));
-        written.extend(kept.map(|one| keys[one].0.clone().later(stamped_ms).value()));
+        let written: Vec<Option<Bytes>> = written.map(|((key, _), _)| key.value()).collect();
         // A life alone never brings a value back, and never takes away one that it had not read.
         match written[..] {
             [] => prop_assert_eq!(end.value(), before.value()),
